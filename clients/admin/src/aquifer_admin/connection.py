@@ -71,7 +71,7 @@ class Peer:
         self.name = role.value if role else "broker"
         self.address = ",".join(addresses)
         self.channel: grpc.aio.Channel = channel
-        self._connection = channel
+        self.connection = channel
         self.timeout_s = timeout_s
 
     async def ask(
@@ -93,7 +93,7 @@ class Peer:
         """
         try:
             if once:
-                await self._connection.until_connected()
+                await self.connection.until_connected()
             return await call_unary(
                 method, request, deadline_s=timeout_s or self.timeout_s, retry=not once
             )

@@ -150,12 +150,11 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
+        mirrors = JournalMirrors(objects, settings.key_prefix, storage.require_identity)
         server.add(
             add_ClusterManifestServiceServicer_to_server,
-            ClusterManifestServicer(manifests, takeover),
+            ClusterManifestServicer(manifests, takeover, mirrors),
         )
-        mirrors = JournalMirrors(objects, settings.key_prefix, storage.require_identity)
-        server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors))
         wal = WalFiles(
             objects,
             key_prefix=settings.key_prefix,
@@ -168,6 +167,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         stack.push_async_callback(wal.close)
         storage.key_sources.append(wal.key_references)
         server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal))
+        server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors, wal))
         if not settings.read_only:
             await stack.enter_async_context(upload_sweeping(settings, backend, identity))
             await stack.enter_async_context(

@@ -2,11 +2,14 @@
 
 import time
 from collections import Counter
+from collections.abc import Container
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_rpc.request_context import despite_outdated_database
+from rich.progress import Progress
 
 from aquifer_admin.bounds import MAX_INT32
 from aquifer_admin.cluster import in_parallel, read_snapshot, topic_in
@@ -24,6 +27,8 @@ from aquifer_admin.recovery.cluster_restore import (
     plan_own_restore,
 )
 from aquifer_admin.recovery.database import complete_segment_rebuild
+from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
+from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
 from aquifer_admin.render import (
     Column,
@@ -56,6 +61,17 @@ _PARTITION = (
     Column(key="past_retention", header="PAST RETENTION", justify="right", bad=bool),
     Column(key="gaps", header="GAPS", wraps=True, bad=bool),
 )
+_JOURNAL = (
+    *_PARTITION[:4],
+    Column(key="untiered_from", header="UNTIERED FROM", justify="right"),
+    Column(key="reordered_from", header="REORDERED FROM", justify="right"),
+    Column(key="next_offset", header="NEXT", justify="right"),
+    Column(key="left_out", header="LEFT OUT", justify="right"),
+    Column(key="open_transactions", header="OPEN TRANSACTIONS", justify="right", bad=bool),
+    _PARTITION[-1],
+)
+_DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
+_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or accept the loss."
 _CLUSTER = (
     Column(key="cluster_id", header="CLUSTER ID"),
     Column(key="source", header="SETTINGS FROM"),
@@ -114,10 +130,11 @@ async def rebuild(
         ),
     ] = None,
 ) -> Report:
-    """Restore a lost or outdated database from the object store: segments, topics, settings and group offsets.
+    """Restore a lost or outdated database from the object store: segments, topics, settings, group offsets and the journal.
 
     Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
-    `aquifer metadata confirm`. May be repeated. Exit code 1 if a manifest is corrupt or a segment is rejected; the rest is restored.
+    `aquifer metadata confirm`. May be repeated. Exit code 1 if an object is corrupt, a segment is rejected or a coordinated
+    partition has a gap; the rest is restored.
     Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
     metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
@@ -162,7 +179,44 @@ async def rebuild(
                 refused = await apply(metadata, again, progress)
         if write and topic is None and restore is None:
             await complete_segment_rebuild(metadata)
-    return _report(holdings, planned, refused, restore, ownership, applied=write)
+        journal = await _rebuild_journal(session, restore, planned, refused, progress)
+    return _report(holdings, planned, refused, restore, ownership, journal=journal, applied=write)
+
+
+async def _rebuild_journal(
+    session: Session,
+    restore: ClusterRestore | None,
+    planned: dict[PartitionKey, list[PlannedSegment]],
+    refused: Container[str],
+    progress: Progress,
+) -> RebuiltJournal | None:
+    if restore is None or not restore.options.restores_journal:
+        return None
+    metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
+
+    async def list_again(topic: str) -> list[Segment]:
+        stored = (await read_holdings(storage, topic, progress)).segments
+        again = await plan(
+            metadata, restore.without_foreign(stored), offline=True, replaces_topic=True
+        )
+        return _recorded(
+            again, await apply(metadata, again, progress) if restore.result.version else ()
+        )
+
+    return await rebuild_journal(
+        session, restore, _recorded(planned, refused), list_again, progress
+    )
+
+
+def _recorded(
+    planned: dict[PartitionKey, list[PlannedSegment]], refused: Container[str]
+) -> list[Segment]:
+    return [
+        each.metadata
+        for segments in planned.values()
+        for each in segments
+        if each.action is not Action.SUPERSEDED and each.metadata.segment_id.id not in refused
+    ]
 
 
 @command(app, "confirm")
@@ -209,12 +263,14 @@ def _report(
     restore: ClusterRestore | None,
     ownership: dict[str, Ownership],
     *,
+    journal: RebuiltJournal | None,
     applied: bool,
 ) -> Report:
     rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
     totals = Counter(str(each.action) for segments in planned.values() for each in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
-    failed = bool(refusals or holdings.damage or (restore and restore.corrupt))
+    damage = [{"error": each} for each in journal.damage] if journal else []
+    failed = bool(refusals or holdings.damage or damage or (restore and restore.corrupt))
     cluster = None if restore is None else _cluster_row(restore)
     others = [
         {"topic": name, "topic_id": topic_id, "ownership": str(ownership[topic_id])}
@@ -231,10 +287,17 @@ def _report(
         "partitions": rows,
         "other_topics": others,
         "cluster": cluster,
+        "journal": journal and asdict(journal),
     }
     title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
+        *([table("Coordinated partitions", _JOURNAL, journal.partitions)] if journal else []),
+        *(
+            [table("Damage to the journal", _DAMAGE, damage, caption=_DAMAGE_CAPTION)]
+            if damage
+            else []
+        ),
         *([table("Refused", _REFUSED, refusals)] if refusals else []),
         *([table("Other topics", _OTHER, others, caption=_OTHER_CAPTION)] if others else []),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
@@ -246,11 +309,13 @@ def _report(
 def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
     if restore is None:
         return "Segments only. Topics are restored when no broker is running and neither --topic nor --segments-only is given."
-    if not restore.result.brokers:
+    if not (restore.result.brokers or restore.options.restores_journal):
         return "No broker is known. To recover topics from broker disks, name every broker with --broker."
     if not applied:
-        return "Check that BROKERS lists every broker (override with --broker), then repeat with --apply."
-    return "Start the managers and all of these brokers. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
+        return "Check that BROKERS lists every broker that has a disk (override with --broker), then repeat with --apply."
+    services = "managers, the coordinators" if restore.options.restores_journal else "managers"
+    brokers = "all of these brokers" if restore.result.brokers else "the brokers"
+    return f"Start the {services} and {brokers}. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:

@@ -11,8 +11,11 @@ from aquifer.metadata.v1.remote_store_service_pb2 import DescribeOwnerRequest
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
+from aquifer.storage.v1.wal_storage_service_pb2 import ScanWalFilesRequest
+from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
+from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.client.calls import call_upload
 from aquifer_rpc.errors import is_unimplemented
 
@@ -107,6 +110,8 @@ class ClusterRestore:
             result.topic_ids.extend(page.topic_ids)
             result.dropped_topics.extend(page.dropped_topics)
             result.retention_ms.update(page.retention_ms)
+            result.known_logs.extend(page.known_logs)
+            result.excluded_topic_ids.extend(page.excluded_topic_ids)
         self.result = result
 
     async def _send(self, peer: Peer, *, first_topic: int) -> recovery_pb2.RestoreClusterResponse:
@@ -203,6 +208,11 @@ async def plan_own_restore(
         )
     stored = by_partition(holdings.segments)
     restore.read_only = listing.read_only
+    restore.options.restores_journal = (
+        bool(restore.result.known_logs)
+        or restore.result.cluster_id in listing.journal_cluster_ids
+        or await _has_coordinated_files(session.peer(Role.STORAGE), restore.result.cluster_id)
+    )
     restore.ownership = classify(
         {topic_id for _, topic_id, _ in stored},
         listing,
@@ -220,6 +230,18 @@ async def plan_own_restore(
     restore.options.segment_brokers.extend(sorted(copiers))
     await restore.run(session.peer(Role.METADATA), dry_run=True)
     return restore
+
+
+async def _has_coordinated_files(storage: Peer, cluster_id: str) -> bool:
+    """The first of them is stored before anything is mirrored."""
+    if not cluster_id:
+        return False
+    method = WalStorageServiceStub(storage.channel).ScanWalFiles
+    request = ScanWalFilesRequest(cluster_id=wal_namespace(cluster_id))
+    with _unless_unsupported():
+        async with aclosing(storage.read(method, request, timeout_s=_MIN_TIMEOUT_S)) as files:
+            return await anext(files, None) is not None
+    return False
 
 
 async def plan_restore(
@@ -262,7 +284,7 @@ async def plan_restore(
 
 @contextmanager
 def _unless_unsupported() -> Iterator[None]:
-    """A service that predates owner records neither writes nor obeys them."""
+    """A service that predates owner records neither writes nor obeys them. The same holds for WAL files."""
     try:
         yield
     except AquiferError as error:

@@ -36,7 +36,11 @@ def choose_cluster(
     """
     written = {each.cluster_id: each.modified_ms for each in reversed(listing.manifests)}
     named = {owner for each in owners.values() for owner in each}
-    nodes = {*written, *(each.cluster_id for each in named if not each.external)}
+    nodes = {
+        *written,
+        *listing.journal_cluster_ids,
+        *(each.cluster_id for each in named if not each.external),
+    }
     candidates = nodes or {each.cluster_id for each in named} or set(listing.owned_cluster_ids)
     known = _cluster_ids(listing, owners)
     if wanted_id is None and current_id in candidates:
@@ -75,6 +79,7 @@ def classify(
     has_nodes = (
         bool(restored_ids)
         or any(each.cluster_id == cluster_id for each in listing.manifests)
+        or cluster_id in listing.journal_cluster_ids
         or any(own in each for each in owners.values())
     )
     has_list = bool(restored_ids or listing.manifests)
@@ -96,6 +101,7 @@ def classify(
 def _cluster_ids(listing: ListManifestsResponse, owners: Owners) -> set[str]:
     return {
         *listing.owned_cluster_ids,
+        *listing.journal_cluster_ids,
         *(each.cluster_id for each in listing.manifests),
         *(owner.cluster_id for each in owners.values() for owner in each),
     }

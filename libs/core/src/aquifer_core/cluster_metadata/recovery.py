@@ -12,6 +12,16 @@ EXPIRATION_PAUSED: Final = "aquifer.expiration.paused"
 RESTORE_VERSION_GAP: Final = 2**32
 """A restore raises the cluster metadata version by at least this much, which is how running brokers detect it."""
 
+EPOCH_GAP: Final = 100_000
+"""Added to the highest epoch found, to skip epochs that clients saw but no surviving copy records."""
+
+AWAITED_JOURNAL: Final = -1
+"""Among the brokers that a recovery awaits, it stands for the rebuild of the journal."""
+
+JOURNAL_PENDING: Final = (
+    "the journal is not restored yet; wait for `aquifer metadata rebuild --apply`, or repeat it"
+)
+
 MAX_MANIFEST_BYTES: Final = 64 * 1024**2
 _PART_BYTES: Final = 256 * 1024
 

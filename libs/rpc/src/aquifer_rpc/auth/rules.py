@@ -119,6 +119,7 @@ _SERVICES: Final = {
         "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
         "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR | _VIEWER),
         "GetMirrorObject": Rule(_OPERATOR),
+        "ListWalBatches": Rule(_OPERATOR),
         "DeleteMirrorObjects": Rule(_MANAGER, audited=True),
     },
     "aquifer.coordinator.v1.BatchCoordinatorService": {
@@ -135,9 +136,9 @@ _SERVICES: Final = {
         "AppendRound": Rule(_COORDINATOR),
         "SyncJournalHead": Rule(_COORDINATOR),
         "RequireRound": Rule(_COORDINATOR),
-        "ListRounds": Rule(_COORDINATOR),
+        "ListRounds": Rule(_COORDINATOR | _OPERATOR),
         "ListCoordinatedLogs": Rule(_COORDINATOR),
-        "GetChunks": Rule(_COORDINATOR),
+        "GetChunks": Rule(_COORDINATOR | _OPERATOR),
         "PutCheckpoint": Rule(_COORDINATOR),
     },
     "aquifer.metadata.v1.WalMetadataService": {
@@ -206,6 +207,7 @@ _SERVICES: Final = {
         # Returns the ACLs.
         "ExportManifest": Rule(_MANAGER),
         "RestoreCluster": Rule(_OPERATOR, audited=True),
+        "RestoreJournal": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
     },

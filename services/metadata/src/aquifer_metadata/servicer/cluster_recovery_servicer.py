@@ -7,20 +7,24 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
-from aquifer_core.bounds.services import LOCAL_LOGS_REPORT, REQUEST_ELEMENTS
+from aquifer_core.bounds.services import LOCAL_LOGS_REPORT, REQUEST_ELEMENTS, check_topic_names
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.journal.rounds import Head
 from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.journal_convert import chunk_from_pb, log_from_pb
 
 from aquifer_metadata.domain.recovery.ports import (
+    JournalPart,
     LogReport,
     RecoveryStore,
+    RestoredLog,
     RestoreOptions,
     RestoreResult,
 )
 
 _PAGE_TOPICS: Final = 5000
-"""A page takes 2.8 MB with the longest names."""
+"""A page takes 3.4 MB with the longest names."""
 
 
 class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
@@ -57,6 +61,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             default_cluster_id=first.default_cluster_id,
             owner_version=first.owner_version,
             caller_claims=first.caller_claims,
+            restores_journal=first.restores_journal,
             unproven_topic_ids=[
                 uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
             ],
@@ -65,6 +70,25 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         if first.HasField("first_topic"):
             return _page(result, first.first_topic)
         return pb.RestoreClusterResponse(**asdict(result))
+
+    async def RestoreJournal(
+        self, request: pb.RestoreJournalRequest, context: object
+    ) -> pb.RestoreJournalResponse:
+        check_topic_names(*(each.topic for each in request.logs))
+        head = request.head
+        await self._store.restore_journal(
+            JournalPart(
+                version=request.version,
+                wal_epoch=request.wal_epoch,
+                logs=[
+                    RestoredLog(log_from_pb(each.log), each.topic, each.rewind_offset)
+                    for each in request.logs
+                ],
+                chunks=list(map(chunk_from_pb, request.chunks)),
+                head=Head(head.sequence, head.hash) if request.HasField("head") else None,
+            )
+        )
+        return pb.RestoreJournalResponse()
 
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object
@@ -100,8 +124,11 @@ def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:
         topic_ids=result.topic_ids[start:end],
         dropped_topics=result.dropped_topics[start:end],
         retention_ms=dict(islice(result.retention_ms.items(), start, end)),
+        known_logs=result.known_logs[start:end],
+        excluded_topic_ids=result.excluded_topic_ids[start:end],
     )
-    has_more = max(len(result.topics), len(result.dropped_topics)) > end
+    lists = (result.topics, result.dropped_topics, result.known_logs, result.excluded_topic_ids)
+    has_more = max(map(len, lists)) > end
     return pb.RestoreClusterResponse(**asdict(page), next_topic=end if has_more else 0)
 
 

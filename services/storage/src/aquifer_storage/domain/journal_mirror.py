@@ -48,6 +48,15 @@ class JournalMirrors:
             if name := _NAME.fullmatch(each.key, len(folder)):
                 yield MirrorObject(*map(int, name.groups()))
 
+    async def cluster_ids(self) -> list[str]:
+        """The clusters that have a mirror."""
+        found = set()
+        async for each in self._objects.list_objects(self._prefix):
+            cluster_id, _, name = each.key.removeprefix(self._prefix).partition("/")
+            if _CLUSTER_ID.fullmatch(cluster_id) and _NAME.fullmatch(name):
+                found.add(cluster_id)
+        return sorted(found)
+
     async def delete(self, cluster_id: str, names: Sequence[MirrorObject]) -> None:
         """Deletes objects."""
         await self._require_identity()

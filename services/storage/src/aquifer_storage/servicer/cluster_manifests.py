@@ -10,13 +10,20 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
+from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.ownership.takeover import Takeover
 
 
 class ClusterManifestServicer(ClusterManifestServiceServicer):
     """Serves `ClusterManifestService`."""
 
-    def __init__(self, manifests: ClusterManifests, takeover: Takeover | None = None) -> None:
+    def __init__(
+        self,
+        manifests: ClusterManifests,
+        takeover: Takeover | None = None,
+        mirrors: JournalMirrors | None = None,
+    ) -> None:
+        self._mirrors = mirrors
         self._takeover = takeover or Takeover(manifests.owners, SystemClock())
         self._manifests = manifests
 
@@ -40,6 +47,9 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
             if request.with_owners
             else (),
             read_only=self._takeover.read_only,
+            journal_cluster_ids=await self._mirrors.cluster_ids()
+            if request.with_owners and self._mirrors
+            else (),
         )
 
     async def GetManifest(

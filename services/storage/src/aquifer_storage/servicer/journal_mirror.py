@@ -4,17 +4,24 @@ from collections.abc import AsyncIterator
 
 from aquifer.storage.v1 import journal_mirror_service_pb2 as pb
 from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceServicer
-from aquifer_rpc.group_pages import PAGE_SIZE
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.journal.logs import wal_namespace
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.group_pages import PAGE_SIZE, pages
 from aquifer_rpc.journal_convert import mirror_object_from_pb, mirror_object_to_pb
 
 from aquifer_storage.domain.journal_mirror import JournalMirrors
+from aquifer_storage.domain.wal.files import WalFiles
+from aquifer_storage.domain.wal.keys import WalAddress
+from aquifer_storage.domain.wal.placeholders import read_placeholders
 
 
 class JournalMirrorServicer(JournalMirrorServiceServicer):
     """Serves `JournalMirrorService`."""
 
-    def __init__(self, mirrors: JournalMirrors) -> None:
+    def __init__(self, mirrors: JournalMirrors, files: WalFiles) -> None:
         self._mirrors = mirrors
+        self._files = files
 
     async def PutMirrorObject(
         self, request: pb.PutMirrorObjectRequest, context: object
@@ -46,3 +53,14 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
         names = [mirror_object_from_pb(each) for each in request.names]
         await self._mirrors.delete(request.cluster_id, names)
         return pb.DeleteMirrorObjectsResponse()
+
+    async def ListWalBatches(
+        self, request: pb.ListWalBatchesRequest, context: object
+    ) -> AsyncIterator[pb.ListWalBatchesResponse]:
+        address = WalAddress(wal_namespace(request.cluster_id), WalFileId.parse(request.name))
+        sections = (
+            pb.SectionBatches(topic_id_partition=tip_to_pb(partition), placeholders=placeholders)
+            for partition, placeholders in await read_placeholders(self._files, address)
+        )
+        for page in pages(sections):
+            yield pb.ListWalBatchesResponse(sections=page)

@@ -3,6 +3,7 @@
 isort:skip_file
 Backup and recovery of the cluster metadata."""
 
+from aquifer.metadata.v1 import journal_service_pb2 as _journal_service_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -57,7 +58,7 @@ class DescribeRecoveryResponse(_message.Message):
     """The database was found to be older than the stored manifest."""
     @_builtins.property
     def awaited_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Brokers whose reports a recovery is waiting for."""
+        """Brokers whose reports a recovery is waiting for. -1 stands for the last `RestoreJournal`."""
 
     @_builtins.property
     def live_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -150,6 +151,7 @@ class RestoreClusterRequest(_message.Message):
     UNPROVEN_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     CALLER_CLAIMS_FIELD_NUMBER: _builtins.int
     FIRST_TOPIC_FIELD_NUMBER: _builtins.int
+    RESTORES_JOURNAL_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -168,6 +170,8 @@ class RestoreClusterRequest(_message.Message):
     """Limits the response's lists of topics to one page, which starts at this index. Ask for later pages in dry runs
     before the restore.
     """
+    restores_journal: _builtins.bool
+    """The caller continues with `RestoreJournal`. Until then no broker starts and no coordinator owns a shard."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -194,10 +198,11 @@ class RestoreClusterRequest(_message.Message):
         unproven_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         caller_claims: _builtins.bool = ...,
         first_topic: _builtins.int | None = ...,
+        restores_journal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "first_topic", b"first_topic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "owner_version", b"owner_version", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "owner_version", b"owner_version", "restores_journal", b"restores_journal", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first_topic: _TypeAlias = _typing.Literal["first_topic"]  # noqa: Y015
     _WhichOneofArgType__first_topic: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic"]  # noqa: Y015
@@ -241,6 +246,8 @@ class RestoreClusterResponse(_message.Message):
     TOPIC_IDS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     NEXT_TOPIC_FIELD_NUMBER: _builtins.int
+    KNOWN_LOGS_FIELD_NUMBER: _builtins.int
+    EXCLUDED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id; empty if it will be taken from the brokers' log directories."""
     source: _builtins.str
@@ -271,6 +278,14 @@ class RestoreClusterResponse(_message.Message):
     def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the restored topics."""
 
+    @_builtins.property
+    def known_logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownLog]:
+        """Partitions of the restored coordinated topics. Paged like the topics."""
+
+    @_builtins.property
+    def excluded_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Ids of topics that stay deleted. Paged like the topics."""
+
     def __init__(
         self,
         *,
@@ -284,14 +299,151 @@ class RestoreClusterResponse(_message.Message):
         topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         version: _builtins.int = ...,
         next_topic: _builtins.int = ...,
+        known_logs: _abc.Iterable[Global___KnownLog] | None = ...,
+        excluded_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "group_offsets", b"group_offsets", "next_topic", b"next_topic", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "excluded_topic_ids", b"excluded_topic_ids", "group_offsets", b"group_offsets", "known_logs", b"known_logs", "next_topic", b"next_topic", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreClusterResponse: _TypeAlias = RestoreClusterResponse  # noqa: Y015
+
+@_typing.final
+class KnownLog(_message.Message):
+    """What the manifest and the database know of a coordinated partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    TIMESTAMP_TYPE_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id."""
+    partition: _builtins.int
+    """Partition number."""
+    leader_epoch: _builtins.int
+    """Leader epoch at the time of the restored group offsets."""
+    log_start_offset: _builtins.int
+    """Records below it are deleted."""
+    end_offset: _builtins.int
+    """The mirror has reached it."""
+    timestamp_type: _builtins.str
+    """The topic's `message.timestamp.type`; empty if it sets none."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        timestamp_type: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KnownLog: _TypeAlias = KnownLog  # noqa: Y015
+
+@_typing.final
+class RestoreJournalRequest(_message.Message):
+    """A part of the rebuilt journal."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    WAL_EPOCH_FIELD_NUMBER: _builtins.int
+    LOGS_FIELD_NUMBER: _builtins.int
+    CHUNKS_FIELD_NUMBER: _builtins.int
+    HEAD_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """From `RestoreClusterResponse`."""
+    wal_epoch: _builtins.int
+    """WAL epoch of the new generation's rounds, above the cluster's floor. The epoch before it becomes the shard's floor."""
+    @_builtins.property
+    def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredLog]:
+        """Logs."""
+
+    @_builtins.property
+    def chunks(self) -> _containers.RepeatedCompositeFieldContainer[_journal_service_pb2.JournalChunk]:
+        """Chunks. Their last WAL epoch is `wal_epoch`."""
+
+    @_builtins.property
+    def head(self) -> _journal_service_pb2.JournalHead:
+        """Set in the last part."""
+
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        wal_epoch: _builtins.int = ...,
+        logs: _abc.Iterable[Global___RestoredLog] | None = ...,
+        chunks: _abc.Iterable[_journal_service_pb2.JournalChunk] | None = ...,
+        head: _journal_service_pb2.JournalHead | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["head", b"head"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "head", b"head", "logs", b"logs", "version", b"version", "wal_epoch", b"wal_epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreJournalRequest: _TypeAlias = RestoreJournalRequest  # noqa: Y015
+
+@_typing.final
+class RestoredLog(_message.Message):
+    """A rebuilt log."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOG_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    REWIND_OFFSET_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Topic name."""
+    rewind_offset: _builtins.int
+    """Groups that are beyond this offset return to it, because later records may have moved."""
+    @_builtins.property
+    def log(self) -> _journal_service_pb2.CoordinatedLog:
+        """Its state."""
+
+    def __init__(
+        self,
+        *,
+        log: _journal_service_pb2.CoordinatedLog | None = ...,
+        topic: _builtins.str = ...,
+        rewind_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["log", b"log"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log", b"log", "rewind_offset", b"rewind_offset", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoredLog: _TypeAlias = RestoredLog  # noqa: Y015
+
+@_typing.final
+class RestoreJournalResponse(_message.Message):
+    """The part is stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreJournalResponse: _TypeAlias = RestoreJournalResponse  # noqa: Y015
 
 @_typing.final
 class LocalLog(_message.Message):

@@ -54,6 +54,11 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterResponse.FromString,
                 _registered_method=True)
+        self.RestoreJournal = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/RestoreJournal',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.FromString,
+                _registered_method=True)
         self.ReportLocalLogs = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogs',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsRequest.SerializeToString,
@@ -98,8 +103,20 @@ class ClusterRecoveryServiceServicer:
         """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): brokers are running, or the database has topics of another cluster.
+        * `FAILED_PRECONDITION` (NOT_READY): brokers are running, the database has topics of another cluster, or there are
+        coordinated topics and the caller does not restore the journal.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt. Try an older one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreJournal(self, request, context):
+        """Stores a part of the journal after a `RestoreCluster` with `restores_journal`. The last part completes the recovery if no
+        broker is awaited. Idempotent.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -141,6 +158,11 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.RestoreCluster,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterResponse.SerializeToString,
+            ),
+            'RestoreJournal': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreJournal,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.SerializeToString,
             ),
             'ReportLocalLogs': grpc.unary_unary_rpc_method_handler(
                     servicer.ReportLocalLogs,
@@ -239,6 +261,33 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/RestoreCluster',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreJournal(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/RestoreJournal',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -54,8 +54,16 @@ class ClusterRecoveryServiceStub:
     """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): brokers are running, or the database has topics of another cluster.
+    * `FAILED_PRECONDITION` (NOT_READY): brokers are running, the database has topics of another cluster, or there are
+      coordinated topics and the caller does not restore the journal.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt. Try an older one.
+    """
+    RestoreJournal: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreJournalRequest, _cluster_recovery_service_pb2.RestoreJournalResponse]
+    """Stores a part of the journal after a `RestoreCluster` with `restores_journal`. The last part completes the recovery if no
+    broker is awaited. Idempotent.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
     """
     ReportLocalLogs: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsRequest, _cluster_recovery_service_pb2.ReportLocalLogsResponse]
     """Reports a starting broker's logs. The last expected report completes a recovery. Idempotent.
@@ -95,8 +103,16 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
     """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): brokers are running, or the database has topics of another cluster.
+    * `FAILED_PRECONDITION` (NOT_READY): brokers are running, the database has topics of another cluster, or there are
+      coordinated topics and the caller does not restore the journal.
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt. Try an older one.
+    """
+    RestoreJournal: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreJournalRequest, _cluster_recovery_service_pb2.RestoreJournalResponse]  # type: ignore[assignment]
+    """Stores a part of the journal after a `RestoreCluster` with `restores_journal`. The last part completes the recovery if no
+    broker is awaited. Idempotent.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
     """
     ReportLocalLogs: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsRequest, _cluster_recovery_service_pb2.ReportLocalLogsResponse]  # type: ignore[assignment]
     """Reports a starting broker's logs. The last expected report completes a recovery. Idempotent.
@@ -151,8 +167,22 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
         """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): brokers are running, or the database has topics of another cluster.
+        * `FAILED_PRECONDITION` (NOT_READY): brokers are running, the database has topics of another cluster, or there are
+          coordinated topics and the caller does not restore the journal.
         * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt. Try an older one.
+        """
+
+    @_abc_1.abstractmethod
+    def RestoreJournal(
+        self,
+        request: _cluster_recovery_service_pb2.RestoreJournalRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.RestoreJournalResponse, _abc.Awaitable[_cluster_recovery_service_pb2.RestoreJournalResponse]]:
+        """Stores a part of the journal after a `RestoreCluster` with `restores_journal`. The last part completes the recovery if no
+        broker is awaited. Idempotent.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
         """
 
     @_abc_1.abstractmethod

@@ -77,7 +77,7 @@ class ListManifestsRequest(_message.Message):
 
     WITH_OWNERS_FIELD_NUMBER: _builtins.int
     with_owners: _builtins.bool
-    """Also list the owner records, which takes another request to the store."""
+    """Also list the owner records and the mirrors of journals, which takes more requests to the store."""
     def __init__(
         self,
         *,
@@ -130,6 +130,7 @@ class ListManifestsResponse(_message.Message):
     MANIFESTS_FIELD_NUMBER: _builtins.int
     OWNED_CLUSTER_IDS_FIELD_NUMBER: _builtins.int
     READ_ONLY_FIELD_NUMBER: _builtins.int
+    JOURNAL_CLUSTER_IDS_FIELD_NUMBER: _builtins.int
     read_only: _builtins.bool
     """The storage service refuses every write."""
     @_builtins.property
@@ -140,16 +141,21 @@ class ListManifestsResponse(_message.Message):
     def owned_cluster_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With `with_owners`: clusters that have an owner record, with or without a manifest."""
 
+    @_builtins.property
+    def journal_cluster_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `with_owners`: clusters that have a mirror of their journal."""
+
     def __init__(
         self,
         *,
         manifests: _abc.Iterable[Global___StoredManifest] | None = ...,
         owned_cluster_ids: _abc.Iterable[_builtins.str] | None = ...,
         read_only: _builtins.bool = ...,
+        journal_cluster_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifests", b"manifests", "owned_cluster_ids", b"owned_cluster_ids", "read_only", b"read_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["journal_cluster_ids", b"journal_cluster_ids", "manifests", b"manifests", "owned_cluster_ids", b"owned_cluster_ids", "read_only", b"read_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,33 +22,40 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/journal_mirror_service.proto\x12\x12\x61quifer.storage.v1\"U\n\x0cMirrorObject\x12\x11\n\twal_epoch\x18\x01 \x01(\x03\x12\r\n\x05shard\x18\x02 \x01(\x05\x12\x0c\n\x04term\x18\x03 \x01(\x03\x12\x15\n\rlast_sequence\x18\x04 \x01(\x03\"l\n\x16PutMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\x0e\n\x06rounds\x18\x03 \x01(\x0c\"\x19\n\x17PutMirrorObjectResponse\".\n\x18ListMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"L\n\x19ListMirrorObjectsResponse\x12/\n\x05names\x18\x01 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\\\n\x16GetMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\")\n\x17GetMirrorObjectResponse\x12\x0e\n\x06rounds\x18\x01 \x01(\x0c\"a\n\x1a\x44\x65leteMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12/\n\x05names\x18\x02 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\x1d\n\x1b\x44\x65leteMirrorObjectsResponse2\xda\x03\n\x14JournalMirrorService\x12j\n\x0fPutMirrorObject\x12*.aquifer.storage.v1.PutMirrorObjectRequest\x1a+.aquifer.storage.v1.PutMirrorObjectResponse\x12r\n\x11ListMirrorObjects\x12,.aquifer.storage.v1.ListMirrorObjectsRequest\x1a-.aquifer.storage.v1.ListMirrorObjectsResponse0\x01\x12j\n\x0fGetMirrorObject\x12*.aquifer.storage.v1.GetMirrorObjectRequest\x1a+.aquifer.storage.v1.GetMirrorObjectResponse\x12v\n\x13\x44\x65leteMirrorObjects\x12..aquifer.storage.v1.DeleteMirrorObjectsRequest\x1a/.aquifer.storage.v1.DeleteMirrorObjectsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/journal_mirror_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\"U\n\x0cMirrorObject\x12\x11\n\twal_epoch\x18\x01 \x01(\x03\x12\r\n\x05shard\x18\x02 \x01(\x05\x12\x0c\n\x04term\x18\x03 \x01(\x03\x12\x15\n\rlast_sequence\x18\x04 \x01(\x03\"l\n\x16PutMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\x0e\n\x06rounds\x18\x03 \x01(\x0c\"\x19\n\x17PutMirrorObjectResponse\".\n\x18ListMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"L\n\x19ListMirrorObjectsResponse\x12/\n\x05names\x18\x01 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\\\n\x16GetMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\")\n\x17GetMirrorObjectResponse\x12\x0e\n\x06rounds\x18\x01 \x01(\x0c\"a\n\x1a\x44\x65leteMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12/\n\x05names\x18\x02 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\x1d\n\x1b\x44\x65leteMirrorObjectsResponse\"9\n\x15ListWalBatchesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"N\n\x16ListWalBatchesResponse\x12\x34\n\x08sections\x18\x01 \x03(\x0b\x32\".aquifer.storage.v1.SectionBatches\"g\n\x0eSectionBatches\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cplaceholders\x18\x02 \x01(\x0c\x32\xc5\x04\n\x14JournalMirrorService\x12j\n\x0fPutMirrorObject\x12*.aquifer.storage.v1.PutMirrorObjectRequest\x1a+.aquifer.storage.v1.PutMirrorObjectResponse\x12r\n\x11ListMirrorObjects\x12,.aquifer.storage.v1.ListMirrorObjectsRequest\x1a-.aquifer.storage.v1.ListMirrorObjectsResponse0\x01\x12j\n\x0fGetMirrorObject\x12*.aquifer.storage.v1.GetMirrorObjectRequest\x1a+.aquifer.storage.v1.GetMirrorObjectResponse\x12v\n\x13\x44\x65leteMirrorObjects\x12..aquifer.storage.v1.DeleteMirrorObjectsRequest\x1a/.aquifer.storage.v1.DeleteMirrorObjectsResponse\x12i\n\x0eListWalBatches\x12).aquifer.storage.v1.ListWalBatchesRequest\x1a*.aquifer.storage.v1.ListWalBatchesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.storage.v1.journal_mirror_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_MIRROROBJECT']._serialized_start=71
-  _globals['_MIRROROBJECT']._serialized_end=156
-  _globals['_PUTMIRROROBJECTREQUEST']._serialized_start=158
-  _globals['_PUTMIRROROBJECTREQUEST']._serialized_end=266
-  _globals['_PUTMIRROROBJECTRESPONSE']._serialized_start=268
-  _globals['_PUTMIRROROBJECTRESPONSE']._serialized_end=293
-  _globals['_LISTMIRROROBJECTSREQUEST']._serialized_start=295
-  _globals['_LISTMIRROROBJECTSREQUEST']._serialized_end=341
-  _globals['_LISTMIRROROBJECTSRESPONSE']._serialized_start=343
-  _globals['_LISTMIRROROBJECTSRESPONSE']._serialized_end=419
-  _globals['_GETMIRROROBJECTREQUEST']._serialized_start=421
-  _globals['_GETMIRROROBJECTREQUEST']._serialized_end=513
-  _globals['_GETMIRROROBJECTRESPONSE']._serialized_start=515
-  _globals['_GETMIRROROBJECTRESPONSE']._serialized_end=556
-  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_start=558
-  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_end=655
-  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_start=657
-  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_end=686
-  _globals['_JOURNALMIRRORSERVICE']._serialized_start=689
-  _globals['_JOURNALMIRRORSERVICE']._serialized_end=1163
+  _globals['_MIRROROBJECT']._serialized_start=106
+  _globals['_MIRROROBJECT']._serialized_end=191
+  _globals['_PUTMIRROROBJECTREQUEST']._serialized_start=193
+  _globals['_PUTMIRROROBJECTREQUEST']._serialized_end=301
+  _globals['_PUTMIRROROBJECTRESPONSE']._serialized_start=303
+  _globals['_PUTMIRROROBJECTRESPONSE']._serialized_end=328
+  _globals['_LISTMIRROROBJECTSREQUEST']._serialized_start=330
+  _globals['_LISTMIRROROBJECTSREQUEST']._serialized_end=376
+  _globals['_LISTMIRROROBJECTSRESPONSE']._serialized_start=378
+  _globals['_LISTMIRROROBJECTSRESPONSE']._serialized_end=454
+  _globals['_GETMIRROROBJECTREQUEST']._serialized_start=456
+  _globals['_GETMIRROROBJECTREQUEST']._serialized_end=548
+  _globals['_GETMIRROROBJECTRESPONSE']._serialized_start=550
+  _globals['_GETMIRROROBJECTRESPONSE']._serialized_end=591
+  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_start=593
+  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_end=690
+  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_start=692
+  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_end=721
+  _globals['_LISTWALBATCHESREQUEST']._serialized_start=723
+  _globals['_LISTWALBATCHESREQUEST']._serialized_end=780
+  _globals['_LISTWALBATCHESRESPONSE']._serialized_start=782
+  _globals['_LISTWALBATCHESRESPONSE']._serialized_end=860
+  _globals['_SECTIONBATCHES']._serialized_start=862
+  _globals['_SECTIONBATCHES']._serialized_end=965
+  _globals['_JOURNALMIRRORSERVICE']._serialized_start=968
+  _globals['_JOURNALMIRRORSERVICE']._serialized_end=1549
 # @@protoc_insertion_point(module_scope)

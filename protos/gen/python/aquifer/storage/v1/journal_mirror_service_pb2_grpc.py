@@ -60,6 +60,11 @@ class JournalMirrorServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsResponse.FromString,
                 _registered_method=True)
+        self.ListWalBatches = channel.unary_stream(
+                '/aquifer.storage.v1.JournalMirrorService/ListWalBatches',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesResponse.FromString,
+                _registered_method=True)
 
 
 class JournalMirrorServiceServicer:
@@ -109,6 +114,18 @@ class JournalMirrorServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListWalBatches(self, request, context):
+        """Verifies a WAL file of coordinated topics and lists its batches, so that a rebuild can order those that the mirror lacks.
+
+        Errors:
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): its footer is corrupt.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_JournalMirrorServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -131,6 +148,11 @@ def add_JournalMirrorServiceServicer_to_server(servicer, server):
                     servicer.DeleteMirrorObjects,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsResponse.SerializeToString,
+            ),
+            'ListWalBatches': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListWalBatches,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -247,6 +269,33 @@ class JournalMirrorService:
             '/aquifer.storage.v1.JournalMirrorService/DeleteMirrorObjects',
             aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.DeleteMirrorObjectsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListWalBatches(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.storage.v1.JournalMirrorService/ListWalBatches',
+            aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_journal__mirror__service__pb2.ListWalBatchesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -61,6 +61,14 @@ class JournalMirrorServiceStub:
 
     Errors: only the common ones.
     """
+    ListWalBatches: _grpc.UnaryStreamMultiCallable[_journal_mirror_service_pb2.ListWalBatchesRequest, _journal_mirror_service_pb2.ListWalBatchesResponse]
+    """Verifies a WAL file of coordinated topics and lists its batches, so that a rebuild can order those that the mirror lacks.
+
+    Errors:
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): its footer is corrupt.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
+    """
 
 @_typing.type_check_only
 class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
@@ -94,6 +102,14 @@ class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
     """Deletes objects.
 
     Errors: only the common ones.
+    """
+    ListWalBatches: _aio.UnaryStreamMultiCallable[_journal_mirror_service_pb2.ListWalBatchesRequest, _journal_mirror_service_pb2.ListWalBatchesResponse]  # type: ignore[assignment]
+    """Verifies a WAL file of coordinated topics and lists its batches, so that a rebuild can order those that the mirror lacks.
+
+    Errors:
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): its footer is corrupt.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
     """
 
 class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -149,6 +165,20 @@ class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         """Deletes objects.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListWalBatches(
+        self,
+        request: _journal_mirror_service_pb2.ListWalBatchesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_journal_mirror_service_pb2.ListWalBatchesResponse], _abc.AsyncIterator[_journal_mirror_service_pb2.ListWalBatchesResponse]]:
+        """Verifies a WAL file of coordinated topics and lists its batches, so that a rebuild can order those that the mirror lacks.
+
+        Errors:
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): its footer is corrupt.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
         """
 
 def add_JournalMirrorServiceServicer_to_server(servicer: JournalMirrorServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -2,10 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.rounds import Head
+from aquifer_core.journal.store import Chunk, StoredLog
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +35,19 @@ class RestoreOptions:
     owner_version: int = 0
     caller_claims: bool = False
     unproven_topic_ids: Sequence[KafkaUuid] = ()
+    restores_journal: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KnownLog:
+    """See the message of this name."""
+
+    topic_id: str
+    partition: int
+    leader_epoch: int
+    log_start_offset: int
+    end_offset: int
+    timestamp_type: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +63,27 @@ class RestoreResult:
     retention_ms: dict[str, int]
     topic_ids: Sequence[str] = ()
     version: int = 0
+    known_logs: Sequence[KnownLog] = ()
+    excluded_topic_ids: Sequence[str] = ()
+
+
+class RestoredLog(NamedTuple):
+    """See the message of this name."""
+
+    log: StoredLog
+    topic: str
+    rewind_offset: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JournalPart:
+    """See `RestoreJournalRequest`."""
+
+    version: int
+    wal_epoch: int
+    logs: Sequence[RestoredLog]
+    chunks: Sequence[Chunk]
+    head: Head | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +118,10 @@ class RecoveryStore(Protocol):
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         """Restores the cluster and starts waiting for the brokers' reports."""
+        ...
+
+    async def restore_journal(self, part: JournalPart) -> None:
+        """Stores a part of the rebuilt journal."""
         ...
 
     async def report(self, report: LogReport) -> ReportResult:

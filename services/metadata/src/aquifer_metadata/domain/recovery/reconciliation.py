@@ -1,4 +1,4 @@
-"""Reconciles restored topics with the brokers' disks and the remote segments, both of which may be newer."""
+"""Reconciles restored topics with the brokers' disks, the remote segments and the journal, all of which may be newer."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -6,17 +6,19 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final
 
-from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED, LocalLog
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED, LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.config.topic import DISKLESS_ENABLE, implied_configs
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    implied_configs,
+    is_coordinated,
+)
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.topic_names import collision_name
-
-EPOCH_GAP: Final = 100_000
-"""Added to the highest epoch found, to skip epochs that clients saw but no surviving copy records."""
 
 _TIERED: Final = "remote.storage.enable"
 _KEEP_FOREVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
@@ -40,6 +42,22 @@ class RemotePartition:
     has_leader: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JournalLog:
+    """Summary of a partition in the rebuilt journal.
+
+    Attributes:
+        written_ms: When its untiered records began; 0 if it has none.
+    """
+
+    topic_id: KafkaUuid
+    topic: str
+    partition: int
+    leader_epoch: int
+    released_offset: int = 0
+    written_ms: int = 0
+
+
 @dataclass(slots=True, kw_only=True)
 class TopicEvidence:
     """Everything found about one topic id.
@@ -55,6 +73,12 @@ class TopicEvidence:
     local: dict[int, dict[int, LocalLog]] = field(default_factory=dict)
     remote: dict[int, RemotePartition] = field(default_factory=dict)
     strays: dict[int, dict[int, LocalLog]] = field(default_factory=dict)
+    journal: dict[int, JournalLog] = field(default_factory=dict)
+
+    @property
+    def is_coordinated(self) -> bool:
+        """Whether its records are in the journal, so that the brokers' logs are mere copies."""
+        return is_coordinated(self.restored.configs) if self.restored else bool(self.journal)
 
     @property
     def logs(self) -> list[LocalLog]:
@@ -68,6 +92,8 @@ def select_topics(
     remote: Iterable[RemotePartition],
     excluded: Collection[KafkaUuid],
     unproven: Collection[KafkaUuid] = (),
+    *,
+    journal: Iterable[JournalLog] = (),
 ) -> list[TopicEvidence]:
     """Chooses the topics of the recovered cluster, one id per name.
 
@@ -76,7 +102,8 @@ def select_topics(
         reports: One from each broker.
         remote: Partitions with remote segments.
         excluded: Ids of deleted topics and of other clusters' topics.
-        unproven: Ids whose remote segments may be another cluster's. Only a local log shows that they are not.
+        unproven: Ids whose remote segments may be another cluster's. Only a local log or the journal shows that they are not.
+        journal: Partitions in the rebuilt journal.
     """
     found = {
         each.topic_id: TopicEvidence(topic_id=each.topic_id, name=each.name, restored=each)
@@ -95,6 +122,8 @@ def select_topics(
                 holders[report.broker_id] = log
     for partition in remote:
         evidence(partition.topic_id, partition.topic).remote[partition.partition] = partition
+    for rebuilt in journal:
+        evidence(rebuilt.topic_id, rebuilt.topic).journal[rebuilt.partition] = rebuilt
     in_use = {each.topic_id for each in found.values() if each.local}
     for broker_id, log in _strays(reports):
         _consider_stray(evidence(KafkaUuid.parse(log.topic_id), log.topic), broker_id, log)
@@ -102,7 +131,7 @@ def select_topics(
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
     for each in found.values():
         each.local |= each.strays
-        foreign = not each.local and (
+        foreign = not (each.local or each.journal) and (
             each.topic_id in unproven or any(part.has_leader for part in each.remote.values())
         )
         if each.restored or not (foreign or each.topic_id in excluded):
@@ -118,6 +147,8 @@ def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
 
 def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
     """A stray stands in for a partition that has no records on any broker, unless a later leader has copied segments."""
+    if topic.is_coordinated:
+        return
     remote = topic.remote.get(log.partition)
     is_needed = all(each.empty for each in topic.local.get(log.partition, {}).values())
     if is_needed and not log.empty and (remote is None or remote.leader_epoch <= log.leader_epoch):
@@ -137,6 +168,11 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
     is_restored = topic.restored is not None
     written_ms = max((each.modified_ms for each in topic.logs), default=0)
     copied_ms = max((each.copied_ms for each in topic.remote.values()), default=0)
+    journaled_ms = max([copied_ms, *(each.written_ms for each in topic.journal.values())])
+    if topic.journal and not is_restored:
+        return 2, max(written_ms, journaled_ms) + _CLOCK_TOLERANCE_MS, copied_ms, False
+    if topic.journal:
+        copied_ms = journaled_ms
     if topic.topic_id in in_use or (is_restored and topic.local):
         return 2, written_ms + (0 if is_restored else _CLOCK_TOLERANCE_MS), copied_ms, is_restored
     # A stray was set aside in favour of whatever else has its name.
@@ -149,11 +185,11 @@ def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) ->
     recovered = []
     for topic in topics:
         known = topic.restored.partitions if topic.restored else ()
-        last = max([len(known) - 1, *topic.local, *topic.remote])
+        last = max([len(known) - 1, *topic.local, *topic.remote, *topic.journal])
         factor = len(known[0].replicas) if known else max(map(len, topic.local.values()), default=1)
         partitions = []
         for number in range(last + 1):
-            start = next(turns) % len(brokers)
+            start = next(turns) % (len(brokers) or 1)
             partitions.append(
                 _partition(topic, number, factor, [*brokers[start:], *brokers[:start]])
             )
@@ -177,9 +213,11 @@ def _partition(
     preferred = [each for each in dict.fromkeys([*assigned, *brokers]) if each in brokers]
     vacancies = max(0, (len(assigned) or default_factor) - len(holders))
     members = {*holders, *[each for each in preferred if each not in holders][:vacancies]}
-    sources = [known, topic.remote.get(number), *holders.values()]
+    sources = [known, topic.remote.get(number), topic.journal.get(number), *holders.values()]
     leader_epoch = max((each.leader_epoch for each in sources if each is not None), default=0)
     replicas = tuple(each for each in preferred if each in members)
+    if topic.is_coordinated:
+        replicas = replicas[:1]  # The first broker to register becomes its home.
     partition = PartitionInfo(
         partition=number,
         replicas=replicas,
@@ -188,7 +226,7 @@ def _partition(
         leader_epoch=leader_epoch + EPOCH_GAP,
         partition_epoch=max(leader_epoch, known.partition_epoch if known else 0) + EPOCH_GAP,
     )
-    return leadership.recovering(partition)
+    return partition if topic.is_coordinated else leadership.recovering(partition)
 
 
 def _configs(topic: TopicEvidence) -> dict[str, str]:
@@ -196,10 +234,12 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
     # Remote segments show that tiering was enabled, unless they remain from switching it off.
     if topic.remote and configs.get("remote.log.delete.on.disable", "").lower() != "true":
         configs[_TIERED] = "true"
-    if any(each.diskless for each in topic.logs):
+    if topic.is_coordinated:
+        configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}
+    elif any(each.diskless for each in topic.logs):
         configs[_TIERED] = "true"
         configs |= implied_configs(configs, before={DISKLESS_ENABLE: "true"})
-    if not (topic.restored or topic.local):
-        # Segments are all that is left of it, and those of earlier releases do not even name their cluster.
+    if not topic.restored and (topic.journal or not topic.local):
+        # The bucket is all that is left of it, and segments of earlier releases do not even name their cluster.
         configs |= _KEEP_FOREVER
     return configs | {EXPIRATION_PAUSED: "true"}

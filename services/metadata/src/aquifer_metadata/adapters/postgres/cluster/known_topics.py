@@ -1,4 +1,4 @@
-"""Creates topics under an id that already has remote segments, after a rebuild or an undone deletion."""
+"""Creates topics under an id that already has remote segments or a log in the journal, after a rebuild or an undone deletion."""
 
 import uuid
 from collections.abc import Sequence
@@ -6,6 +6,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import NewTopic, PartitionInfo
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import DISKLESS_MODE, is_coordinated
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -34,6 +36,9 @@ SELECT p.partition, p.topic, p.delete_state, greatest(p.highest_leader_epoch, (
 FROM remote_log_partition p WHERE p.topic_id = :topic_id ORDER BY p.partition FOR UPDATE OF p
 """)
 
+_LOGS = text("SELECT partition, leader_epoch FROM coordinated_log WHERE topic_id = :topic_id")
+_WAS_LEFT_OUT = text("SELECT :topic_id = ANY (excluded_topic_ids) FROM cluster_recovery")
+
 _TAKE_BACK = text(f"""
 WITH back AS (
   UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL,
@@ -48,15 +53,15 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'topic created again', :t
 async def attached(
     connection: AsyncConnection, new: NewTopic, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """The partitions of a new topic, with leader epochs above those of their remote segments.
+    """The partitions of a new topic, with leader epochs above those of their remote segments and logs.
 
     Locks the rows of the remote partitions until the end of the transaction.
 
     Raises:
         AlreadyExistsError: another topic has the id.
         InvalidRequestError: the id is reserved, or its remote segments have another topic name or
-            more partitions.
-        PreconditionError: remote data of the topic is being or was deleted.
+            more partitions, or its logs have another mode or more partitions.
+        PreconditionError: remote data of the topic is being or was deleted, or nothing tells where its logs ended.
     """
     assert new.topic_id is not None
     topic_id = to_uuid(new.topic_id)
@@ -65,6 +70,18 @@ async def attached(
     for row in rows:
         _check_fits(new, row, len(partitions))
     epochs = {row["partition"]: row["leader_epoch"] for row in rows}
+    logs = (await connection.execute(_LOGS, {"topic_id": topic_id})).all()
+    for number, leader_epoch in logs:
+        _check_log_fits(new, number, len(partitions))
+        epochs[number] = max(epochs.get(number, -1), leader_epoch)
+    is_unknown = is_coordinated(new.configs) and not epochs
+    if is_unknown and await connection.scalar(_WAS_LEFT_OUT, {"topic_id": topic_id}):
+        raise PreconditionError(
+            f"topic id {new.topic_id} was deleted before the database was rebuilt, and its offsets"
+            " would start at 0 again; create the topic under a new id",
+            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
+            metadata={"from": "", "to": ""},
+        )
     return tuple(
         replace(each, leader_epoch=max(each.leader_epoch, epochs.get(each.partition, -1) + 1))
         for each in map(leadership.recovering, partitions)
@@ -113,6 +130,23 @@ def _check_fits(new: NewTopic, row: Columns, partitions: int) -> None:
             f"remote data of {new.name!r} under this id is being or was deleted ({name}); create it under a new id",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,
             metadata={"from": name, "to": ""},
+        )
+
+
+def _check_log_fits(new: NewTopic, number: int, partitions: int) -> None:
+    if not is_coordinated(new.configs):
+        raise refusal(
+            DISKLESS_MODE,
+            new.configs.get(DISKLESS_MODE, "leader"),
+            f"the records of topic id {new.topic_id} are in the journal; create it with"
+            f" diskless.enable=true and {DISKLESS_MODE}=coordinator",
+        )
+    if number >= partitions:
+        raise InvalidRequestError(
+            f"topic id {new.topic_id} has a partition {number} in the journal; create enough"
+            " partitions to include it",
+            reason=ErrorReason.INVALID_PARTITIONS,
+            metadata={"topic": new.name},
         )
 
 

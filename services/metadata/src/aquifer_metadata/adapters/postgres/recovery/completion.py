@@ -1,4 +1,4 @@
-"""Second transaction of a recovery: assigns partitions once every broker has reported its logs."""
+"""Second transaction of a recovery: assigns partitions once every broker has reported its logs, and the journal is restored."""
 
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -12,11 +12,14 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
 from aquifer_metadata.adapters.postgres.tables import recovery_report
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
+    JournalLog,
     RemotePartition,
     TopicEvidence,
     recovered_topics,
@@ -33,6 +36,12 @@ FROM remote_log_partition p, LATERAL (
   SELECT event_timestamp_ms FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition
   ORDER BY start_offset DESC LIMIT 1) last
 WHERE p.delete_state IS NULL
+""")
+_JOURNAL_LOGS: Final = text("""
+SELECT topic_id, p.topic, partition, leader_epoch, released_offset, (
+  SELECT coalesce(max(first_wal_epoch), 0) FROM coordinated_chunk c
+  WHERE c.topic_id = l.topic_id AND c.partition = l.partition) AS written_ms
+FROM coordinated_log l JOIN remote_log_partition p USING (topic_id, partition) WHERE p.delete_state IS NULL
 """)
 _DELETE_OFFSETS: Final = text("DELETE FROM group_offset WHERE topic = ANY(:names)")
 # Without this, a group would skip the new records that take the offsets of lost ones.
@@ -85,10 +94,17 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         RemotePartition(**(row._asdict() | {"topic_id": from_uuid(row.topic_id)}))
         for row in await connection.execute(_REMOTE_PARTITIONS)
     ]
+    journal = [
+        JournalLog(**(row._asdict() | {"topic_id": from_uuid(row.topic_id)}))
+        for row in await connection.execute(_JOURNAL_LOGS)
+    ]
     restored = await load_topics(connection)
     excluded = set(map(from_uuid, state.excluded_topic_ids))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
-    evidence = select_topics(restored, reports, remote, excluded, unproven)
+    evidence = select_topics(restored, reports, remote, excluded, unproven, journal=journal)
+    if not reports:
+        # Other topics need a broker for their replicas. Their segments stay recorded.
+        evidence = [each for each in evidence if each.restored or each.is_coordinated]
     await _keep_adopted_strays(connection, evidence, reports)
     topics = recovered_topics(evidence, sorted(each.broker_id for each in reports))
     await replace_topics(connection, topics)
@@ -97,6 +113,9 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     if replaced:
         changes.deleted_topic_ids.update(to_uuid(each.topic_id) for each in replaced)
         await connection.execute(_DELETE_OFFSETS, {"names": [each.name for each in replaced]})
+    await _align_logs(connection, evidence, topics)
+    superseded = {to_uuid(each.topic_id) for each in journal} - changes.topic_ids
+    state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
     await _align_offsets(connection, evidence, topics)
     await changes.finish()
 
@@ -122,6 +141,20 @@ async def _keep_adopted_strays(
             await connection.execute(update(recovery_report).where(own_row).values(strays=adopted))
 
 
+async def _align_logs(
+    connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
+) -> None:
+    """Exactly the partitions of coordinated topics have a log, including those that the bucket says nothing of."""
+    partitions = [
+        (to_uuid(topic.topic_id), each.partition)
+        for found, topic in zip(evidence, topics, strict=True)
+        if found.is_coordinated
+        for each in topic.partitions
+    ]
+    await keep_only_logs_of(connection, {topic_id for topic_id, _ in partitions})
+    await start_logs(connection, partitions)
+
+
 async def _align_offsets(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
@@ -129,7 +162,10 @@ async def _align_offsets(
     for found, topic in zip(evidence, topics, strict=True):
         for number in range(len(topic.partitions)):
             key = {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
-            if number not in found.local:
+            if found.is_coordinated:
+                if number in found.journal and number in found.remote:
+                    tiered.append(key | {"local_start": found.journal[number].released_offset})
+            elif number not in found.local:
                 lost.append(key)
             elif number in found.remote:
                 local_start = max(each.start_offset for each in found.local[number].values())

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any, Final
 
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -35,6 +35,7 @@ class _Partition(BaseModel):
     leader_epoch: int
     partition_epoch: int
     log_start_offset: int | None
+    end_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
 
 
 class _Topic(BaseModel):
@@ -109,7 +110,7 @@ class ClusterManifest(_Header):
     SCRAM credentials are omitted because the manifest is not encrypted.
 
     Attributes:
-        brokers: Brokers that are alive or have a replica.
+        brokers: Brokers with disks that are alive or have a replica. A coordinated partition's copy is none.
         excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
     """
 
@@ -142,7 +143,8 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
 # Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
 _CLUSTER: Final = text("""
 SELECT cluster_id, version, next_producer_id,
-  ARRAY(SELECT broker_id FROM broker WHERE alive UNION SELECT unnest(replicas) FROM topic_partition ORDER BY 1) AS brokers,
+  ARRAY(SELECT broker_id FROM broker WHERE alive AND 'stateless' <> ALL (features)
+        UNION SELECT unnest(replicas) FROM topic_partition WHERE topic_id NOT IN (SELECT topic_id FROM coordinated_log) ORDER BY 1) AS brokers,
   ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
         UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
         UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
@@ -152,8 +154,10 @@ FROM cluster, producer_id_block
 _TOPICS: Final = text("""
 SELECT t.topic_id, t.name, t.configs, (
   SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
-    'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset) ORDER BY p.partition)
+    'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset,
+    'end_offset', coalesce(l.end_offset, 0)) ORDER BY p.partition)
   FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
+  LEFT JOIN coordinated_log l USING (topic_id, partition)
   WHERE p.topic_id = t.topic_id) AS partitions
 FROM topic t ORDER BY t.name
 """)

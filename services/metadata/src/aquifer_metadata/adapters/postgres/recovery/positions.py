@@ -5,6 +5,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.topic import DISKLESS_MODE
 from sqlalchemy import exists, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -53,6 +54,12 @@ SELECT c.cluster_id, EXISTS (SELECT FROM cluster_recovery WHERE outdated),
 FROM cluster c LEFT JOIN database_position p
   ON p.writer = ANY(%(writers)s) OR p.writer = '{_REBUILD}' OR p.number = (SELECT max(number) FROM database_position)
 ORDER BY p.number DESC, p.writer DESC
+""")
+# Positions are times in microseconds, and WAL epochs times in milliseconds.
+_UNCONFIRMED_EPOCH: Final = text(f"""
+SELECT number / 1000 + 1 FROM database_position WHERE writer = '{_REBUILD}' AND EXISTS (
+  SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
+    AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true')
 """)
 _REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
 
@@ -146,6 +153,11 @@ async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> No
 async def record_rebuild(connection: AsyncConnection) -> None:
     """Accepts every earlier position from now on: the rebuild has replaced what was lost."""
     await connection.execute(_RECORD_REBUILD)
+
+
+async def unconfirmed_epochs(connection: AsyncConnection) -> frozenset[tuple[int, int]]:
+    """The range of WAL epochs up to the last rebuild, while a coordinated topic awaits confirmation. A repeat may need them."""
+    return frozenset((0, last) for last in await connection.scalars(_UNCONFIRMED_EPOCH))
 
 
 def _seen(position: DatabasePosition | None) -> dict[str, str | int]:

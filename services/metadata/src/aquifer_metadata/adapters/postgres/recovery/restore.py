@@ -5,7 +5,11 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
-from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED, RESTORE_VERSION_GAP
+from aquifer_core.cluster_metadata.recovery import (
+    AWAITED_JOURNAL,
+    EXPIRATION_PAUSED,
+    RESTORE_VERSION_GAP,
+)
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
 from sqlalchemy import delete, insert, text, update
@@ -15,6 +19,7 @@ from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.journal import hold_journal, known_logs
 from aquifer_metadata.adapters.postgres.recovery.manifest import (
     COPIED_TABLES,
     ClusterManifest,
@@ -30,6 +35,8 @@ from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
 
 _PRODUCER_ID_GAP: Final = 2**40
+_FIRST_STATELESS_ID: Final = 1_000_000_000
+_OFFSETS: Final = {"log_start_offset", "end_offset"}
 
 # The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
 _RAISE_COUNTERS: Final = text("""
@@ -68,7 +75,9 @@ async def restore(
     unknown = stored is None and not current.topics
     kept = {each.topic_id for each in newest.topics}
     dropped = [each for each in current.topics if each.topic_id not in kept]
-    known_brokers = newest.brokers or (stored.brokers if stored else options.segment_brokers)
+    excluded = [*newest.excluded_topic_ids, *(each.topic_id for each in dropped)]
+    copiers = [each for each in options.segment_brokers if each < _FIRST_STATELESS_ID]
+    known_brokers = newest.brokers or (stored.brokers if stored else copiers)
     result = RestoreResult(
         cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
         source="logs" if unknown else "database" if newest is current else "manifest",
@@ -82,14 +91,12 @@ async def restore(
             for each in newest.topics
             if "retention.ms" in each.configs
         },
+        known_logs=known_logs(newest, stored),
+        excluded_topic_ids=[str(from_uuid(each)) for each in excluded],
     )
-    if options.dry_run or (unknown and not result.brokers):
+    if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
-    if running := await running_brokers(connection):
-        raise PreconditionError(
-            f"brokers {running} are running; stop them, wait for their leases to expire, and retry",
-            reason=ErrorReason.NOT_READY,
-        )
+    await _check_may_restore(connection, result, options)
     if newest is not current:
         await _copy_tables(connection, newest)
     await _restore_topics(connection, newest)
@@ -120,14 +127,17 @@ async def restore(
         connection,
         RecoveryState(
             manifest_sequence=max(state.manifest_sequence, options.stored_sequence) + 1,
-            awaited_brokers=result.brokers,
-            cluster_id_unknown=unknown,
-            excluded_topic_ids=[*newest.excluded_topic_ids, *(each.topic_id for each in dropped)],
+            awaited_brokers=[*[AWAITED_JOURNAL] * options.restores_journal, *result.brokers],
+            cluster_id_unknown=unknown and not options.restores_journal,
+            excluded_topic_ids=excluded,
             unproven_topic_ids=list(map(to_uuid, options.unproven_topic_ids)),
             storage_claims=not options.caller_claims,
         ),
     )
-    return replace(result, version=await change_log.current_version(connection))
+    version = await change_log.current_version(connection)
+    if options.restores_journal:
+        await hold_journal(connection, version, is_own=result.cluster_id == current.cluster_id)
+    return replace(result, version=version)
 
 
 async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo]) -> None:
@@ -156,6 +166,22 @@ async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo
     )
 
 
+async def _check_may_restore(
+    connection: AsyncConnection, result: RestoreResult, options: RestoreOptions
+) -> None:
+    if result.known_logs and not options.restores_journal:
+        raise PreconditionError(
+            "the cluster has coordinated topics, whose journal must be rebuilt too; upgrade the"
+            " aquifer command and the storage service",
+            reason=ErrorReason.NOT_READY,
+        )
+    if running := await running_brokers(connection):
+        raise PreconditionError(
+            f"brokers {running} are running; stop them, wait for their leases to expire, and retry",
+            reason=ErrorReason.NOT_READY,
+        )
+
+
 async def _copy_tables(connection: AsyncConnection, manifest: ClusterManifest) -> None:
     for name, rows in manifest.model_dump(include=set(COPIED_TABLES)).items():
         await connection.execute(delete(COPIED_TABLES[name]))
@@ -176,9 +202,7 @@ async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest
             name=topic.name,
             configs=_restored_configs(topic.configs),
             partitions=tuple(
-                PartitionInfo(
-                    isr=(), leader=NO_LEADER, **each.model_dump(exclude={"log_start_offset"})
-                )
+                PartitionInfo(isr=(), leader=NO_LEADER, **each.model_dump(exclude=_OFFSETS))
                 for each in topic.partitions
             ),
         )

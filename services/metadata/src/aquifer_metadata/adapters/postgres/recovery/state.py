@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, fields
 
+from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import UnavailableError
 from sqlalchemy import func, select
 from sqlalchemy.dialects.postgresql import insert
@@ -19,7 +20,7 @@ class RecoveryState:
     Attributes:
         manifest_sequence: Of the last export. A stored manifest with a higher one proves that the database lost commits.
         outdated: The database was found to have lost commits, and no rebuild has followed.
-        awaited_brokers: Not empty while a recovery is in progress.
+        awaited_brokers: Not empty while a recovery is in progress. May include `AWAITED_JOURNAL`.
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
         excluded_topic_ids: See `ClusterManifest`.
         unproven_topic_ids: See `RestoreClusterRequest`.
@@ -63,6 +64,8 @@ async def check_not_recovering(connection: AsyncConnection) -> None:
     """
     if awaited := await connection.scalar(select(cluster_recovery.c.awaited_brokers)):
         raise UnavailableError(
-            f"recovery is waiting for brokers {awaited}; restart them with this release",
+            JOURNAL_PENDING
+            if AWAITED_JOURNAL in awaited
+            else f"recovery is waiting for brokers {awaited}; restart them with this release",
             retry_after_ms=1000,
         )

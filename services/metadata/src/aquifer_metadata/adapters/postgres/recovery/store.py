@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import asdict
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
+from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -21,6 +22,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
+from aquifer_metadata.adapters.postgres.recovery.journal import store_part
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import (
@@ -36,6 +38,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic_partition,
 )
 from aquifer_metadata.domain.recovery.ports import (
+    JournalPart,
     LogReport,
     RecoveryStatus,
     ReportResult,
@@ -118,6 +121,16 @@ class SqlRecoveryStore:
         self._signal.changed(CLUSTER)
         return result
 
+    async def restore_journal(self, part: JournalPart) -> None:
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            if await store_part(connection, part):
+                await _arrived(changes, await load_state(connection), AWAITED_JOURNAL)
+
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
+
     async def report(self, report: LogReport) -> ReportResult:
 
         async def work(connection: AsyncConnection) -> ReportResult | str:
@@ -159,6 +172,8 @@ class SqlRecoveryStore:
             changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
             await connection.execute(update(cluster).values(cluster_id=report.cluster_id))
         _check_cluster_id(changes, report)
+        if report.broker_id < 0:
+            return
         for log in (*report.logs, *report.strays):
             if not 0 <= log.partition < self._max_partitions:
                 raise InvalidConfigurationError(
@@ -174,10 +189,14 @@ class SqlRecoveryStore:
             .values(broker_id=report.broker_id, **values)
             .on_conflict_do_update(index_elements=["broker_id"], set_=values)
         )
-        state.awaited_brokers = [each for each in state.awaited_brokers if each != report.broker_id]
-        if not state.awaited_brokers:
-            await complete(changes, state)
-        await save_state(connection, state)
+        await _arrived(changes, state, report.broker_id)
+
+
+async def _arrived(changes: ClusterTransaction, state: RecoveryState, awaited: int) -> None:
+    state.awaited_brokers = [each for each in state.awaited_brokers if each != awaited]
+    if not state.awaited_brokers:
+        await complete(changes, state)
+    await save_state(changes.connection, state)
 
 
 def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:

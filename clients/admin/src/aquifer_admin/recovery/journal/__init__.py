@@ -1,0 +1,1 @@
+"""Rebuilds the journal of coordinated topics from the bucket (rule J7)."""

@@ -1,0 +1,334 @@
+"""The steps of a rebuild of the journal."""
+
+import sqlite3
+import time
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from aquifer_client.journal.mirror import GrpcJournalMirror
+from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, split_entries
+from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
+from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.journal.store import JournalStore, StoredLog
+from aquifer_core.producers.state import ProducerState
+from rich.progress import Progress
+
+from aquifer_admin.cluster import in_parallel
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.documents import Document
+from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
+from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
+from aquifer_admin.recovery.journal.spool import Spool
+from aquifer_admin.recovery.journal.tiered import (
+    Segment,
+    TieredPart,
+    find_tiered_part,
+    read_producers,
+)
+from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
+from aquifer_admin.recovery.journal.writer import GenerationWriter
+
+_AT_ONCE: Final = 16
+
+ListSegments = Callable[[str], Awaitable[Sequence[Segment]]]
+"""Lists the segments of a topic name again, and records them unless this is a dry run."""
+
+
+@dataclass(slots=True, kw_only=True)
+class RebuiltJournal:
+    """The result: a row per partition, and what could not be restored."""
+
+    generation: int = 0
+    partitions: list[Document] = field(default_factory=list)
+    damage: list[str] = field(default_factory=list)
+
+
+async def rebuild_journal(
+    session: Session,
+    restore: ClusterRestore,
+    segments: Sequence[Segment],
+    list_segments: ListSegments,
+    progress: Progress,
+) -> RebuiltJournal:
+    """Follows the cluster's restore, and is a dry run if that was. `segments` are those that the database gets.
+
+    Raises:
+        PreconditionError: The temporary directory is full.
+    """
+    try:
+        with closing(Spool()) as spool:
+            rebuild = _Rebuild(session, restore, spool, progress)
+            await rebuild.read(segments, list_segments)
+            return await rebuild.write()
+    except sqlite3.OperationalError as error:
+        raise PreconditionError(
+            f"cannot sort the journal in a temporary file: {error}; point TMPDIR at a directory"
+            " with free space, and repeat"
+        ) from error
+
+
+class _Rebuild:
+    def __init__(
+        self, session: Session, restore: ClusterRestore, spool: Spool, progress: Progress
+    ) -> None:
+        self._metadata, self._storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
+        self._restore = restore
+        self._spool = spool
+        self._progress = progress
+        self._cluster_id = restore.result.cluster_id
+        self._mirror = GrpcJournalMirror(self._storage.connection, self._cluster_id)
+        self._wal = GrpcWalStore(self._storage.connection, wal_namespace(self._cluster_id))
+        self._database: JournalStore | None = None
+        self._result = RebuiltJournal()
+        self._floor = 0
+        self._files: dict[WalFileId, WalFile] = {}
+        self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
+        self._segments: defaultdict[LogKey, list[Segment]] = defaultdict(list)
+        ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
+        self._names = dict(zip(ids, restore.result.topics, strict=True))
+        for each in restore.result.known_logs:
+            stamped = each.timestamp_type == "LogAppendTime" if each.timestamp_type else None
+            self._logs[log_key(KafkaUuid.parse(each.topic_id), each.partition)] = Evidence(
+                manifest_epoch=each.leader_epoch,
+                leader_epoch=each.leader_epoch,
+                start_offset=each.log_start_offset,
+                end_offset=each.end_offset,
+                log_append_time=stamped,
+            )
+        self._known = frozenset(self._logs)
+        self._ignored = {*ids, *map(KafkaUuid.parse, restore.result.excluded_topic_ids)}
+        self._ignored -= set(map(_topic_of, self._known))
+
+    async def read(self, segments: Sequence[Segment], list_segments: ListSegments) -> None:
+        """The mirror comes first: a running cluster stores a file before it mirrors the file's batches."""
+        bar = self._progress.add_task("reading the journal", total=None)
+        database = GrpcJournalStore(self._metadata.connection)
+        shards = await database.describe()
+        self._database = database if shards.cluster_id == self._cluster_id else None
+        found, self._result.generation = await read_journal(
+            self._mirror, self._database, self._spool
+        )
+        self._result.damage += found.damage
+        self._files = {each.id: each for each in in_order_of_arrival(await self._wal.scan())}
+        self._floor = max(shards.wal_floor, found.wal_epoch, *(each.epoch for each in self._files))
+        self._take_bounds(found)
+        recent = [each for each in self._files.values() if each.id.epoch > found.floor]
+        self._progress.update(bar, total=len(recent))
+        for start in range(0, len(recent), _AT_ONCE):
+            await self._read_files(some := recent[start : start + _AT_ONCE])
+            self._progress.advance(bar, len(some))
+        self._take_segments(segments)
+        await self._name_topics()
+        # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
+        for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
+            self._take_segments(await list_segments(name))
+        if found.is_empty and any(self._segments.values()):
+            self._result.damage.append("the mirror is missing, so recent records may appear twice")
+
+    async def write(self) -> RebuiltJournal:
+        writer = None
+        if version := self._restore.result.version:
+            writer = GenerationWriter(
+                self._metadata,
+                None if self._restore.read_only else self._mirror,
+                version=version,
+                generation=self._result.generation,
+                floor=self._floor,
+            )
+        keys = sorted(self._logs, key=lambda key: (self._name(key), key))
+        bar = self._progress.add_task("replaying the journal", total=len(keys))
+        for start in range(0, len(keys), _AT_ONCE):
+            some = keys[start : start + _AT_ONCE]
+            for key, (tiered, producers) in zip(
+                some, await in_parallel(map(self._start_of, some)), strict=True
+            ):
+                await self._replay(key, tiered, producers, writer)
+                self._progress.advance(bar)
+        if writer is not None:
+            await writer.finish(seal=not self._result.damage)
+        return self._result
+
+    def _take_bounds(self, found: Generation) -> None:
+        for key, bounds in found.bounds.items():
+            if _topic_of(key) not in self._ignored:
+                self._raise_bounds(key, bounds)
+                self._take_displaced(key)
+
+    def _raise_bounds(self, key: LogKey, bounds: Bounds) -> None:
+        log = self._logs[key]
+        log.leader_epoch = max(log.leader_epoch, bounds.leader_epoch)
+        log.start_offset = max(log.start_offset, bounds.log_start_offset)
+        log.end_offset = max(log.end_offset, bounds.released_offset)
+
+    def _take_displaced(self, key: LogKey) -> None:
+        """Displaced batches were acknowledged, and are ordered again. Their markers are not."""
+        log = self._logs[key]
+        for entry in self._spool.take_displaced(key):
+            batch = batch_of(entry)
+            log.leader_epoch = max(log.leader_epoch, batch.partition_leader_epoch)
+            if entry[0] == Kind.MARKER:
+                if not (marker := Marker.decode(entry)).commit:
+                    log.displaced_aborts.setdefault(marker.producer_id, []).append(marker.offset)
+            elif (file := coordinates_of(batch).file) in self._files:
+                self._spool.add_batch(key, batch, self._files[file].created_ms, was_accepted=True)
+            else:
+                self._note(
+                    key,
+                    f"WAL file {file}, which had offset {batch.base_offset} before a database"
+                    " failover, is missing",
+                )
+
+    async def _read_files(self, files: Sequence[WalFile]) -> None:
+        read = partial(read_sections, self._storage, self._cluster_id, damage=self._result.damage)
+        for file, sections in zip(files, await in_parallel(map(read, files)), strict=True):
+            for section in sections:
+                where = section.topic_id_partition
+                if (topic_id := KafkaUuid.parse(where.topic_id)) in self._ignored:
+                    continue
+                self._names.setdefault(topic_id, where.topic)
+                self._logs.setdefault(key := log_key(topic_id, where.partition), Evidence())
+                if not section.placeholders:
+                    self._note(key, f"its section of WAL file {file.id} is corrupt")
+                for batch in iter_batches(section.placeholders):
+                    self._spool.add_batch(key, batch, file.created_ms)
+
+    def _take_segments(self, segments: Sequence[Segment]) -> None:
+        topic_ids = {str(_topic_of(key)) for key in self._logs}
+        for each in segments:
+            where = each.segment_id.topic_id_partition
+            if where.topic_id in topic_ids:
+                self._names.setdefault(topic_id := KafkaUuid.parse(where.topic_id), where.topic)
+                self._segments[key := log_key(topic_id, where.partition)].append(each)
+                self._raise_bounds(key, Bounds(max(each.segment_leader_epochs)))
+
+    async def _name_topics(self) -> None:
+        """Finds the names of topics that are newer than the manifest. Of those with one name, the last written stays."""
+        new = [key for key in self._logs if key not in self._known]
+        for key in new:
+            for file in self._files_of(key) if _topic_of(key) not in self._names else ():
+                with suppress(CorruptDataError, RemoteResourceNotFoundError):
+                    for each in await self._wal.partitions(file):
+                        self._names.setdefault(each.topic_id, each.topic)
+                    break
+        restored = set(map(_topic_of, self._known))
+        named = [key for key in new if _topic_of(key) in self._names]
+        named = [key for key in named if _topic_of(key) not in restored]
+        latest = {self._name(key): _topic_of(key) for key in sorted(named, key=self._written_ms)}
+        kept = restored.union(latest.values())
+        for key in new:
+            if _topic_of(key) not in kept:
+                if _topic_of(key) not in self._names and any(self._spool.entries(key)):
+                    self._note(key, "no WAL file or segment is left to name its topic")
+                del self._logs[key]
+
+    def _files_of(self, key: LogKey) -> Collection[WalFileId]:
+        placed = (batch_of(each) for each in self._spool.entries(key) if each[0] == Kind.BATCH)
+        stored = (next(iter_batches(each.placeholder)) for each in self._spool.undecided(key))
+        return {coordinates_of(each).file for each in chain(placed, stored)} & self._files.keys()
+
+    def _written_ms(self, key: LogKey) -> int:
+        copied = (each.event_timestamp_ms for each in self._segments[key])
+        stored = (self._files[each].created_ms for each in self._files_of(key))
+        return max(chain(copied, stored), default=0)
+
+    def _tiered(self, key: LogKey) -> TieredPart:
+        def has_journal(offsets: range) -> bool:
+            reached = offsets.start
+            for entry in self._spool.entries(key, reached):
+                batch = batch_of(entry)
+                is_stored = entry[0] != Kind.BATCH or coordinates_of(batch).file in self._files
+                if batch.base_offset > reached or not is_stored or reached >= offsets.stop:
+                    break
+                reached = batch.next_offset
+            return reached >= offsets.stop
+
+        return find_tiered_part(self._segments[key], self._logs[key].start_offset, has_journal)
+
+    def _gaps(self, key: LogKey) -> list[range]:
+        return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
+
+    async def _start_of(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
+        if self._database is not None:
+            for gap in self._gaps(key):
+                await self._fill(self._database, key, gap)
+        tiered = self._tiered(key)
+        if key not in self._known:
+            # Nothing says where it began.
+            tiered.gaps = [each for each in tiered.gaps if each.start >= tiered.start_offset]
+        if tiered.last is not None and tiered.end_offset >= tiered.start_offset:
+            try:
+                return tiered, await read_producers(self._storage, tiered.last)
+            except (CorruptDataError, RemoteResourceNotFoundError) as error:
+                self._note(key, f"its producers are unknown: {error.message}")
+        return tiered, ProducerState()
+
+    async def _fill(self, database: JournalStore, key: LogKey, gap: range) -> None:
+        """Chunks hold mirrored entries only, so those of any backup are right."""
+        offset = gap.start
+        while offset < gap.stop and (chunks := await database.chunks(key, offset)):
+            for entry in split_entries(b"".join(each.entries for each in chunks)):
+                batch = batch_of(entry)
+                is_padding = entry[0] == Kind.MARKER and batch.producer_id < 0
+                if batch.last_offset in gap and not is_padding:
+                    self._spool.add_entries(0, [(key, entry)])
+            offset = chunks[-1].end_offset
+
+    async def _replay(
+        self,
+        key: LogKey,
+        tiered: TieredPart,
+        producers: ProducerState,
+        writer: GenerationWriter | None,
+    ) -> None:
+        log = LogReplay(self._logs[key], tiered, producers, self._files)
+        entries = chain(
+            log.mirrored(self._spool.entries(key, tiered.end_offset)),
+            log.unmirrored(self._spool.undecided(key), time.time_ns() // 1_000_000),
+        )
+        if writer is None:
+            deque(entries, maxlen=0)
+        else:
+            await writer.add_entries(key, tiered.released_offset, entries)
+            snapshot = log.producers.to_snapshot() if len(log.producers) else b""
+            stored = StoredLog(key, log.bounds, log.end_offset, snapshot)
+            await writer.add_log(stored, self._name(key), log.rewind_offset or 0)
+        gaps = [f"{each[0]}-{each[-1]}" for each in log.gaps]
+        for text in (*(f"offsets {each} are missing" for each in gaps), *log.damage):
+            self._note(key, text)
+        topic_id, partition = split_key(key)
+        self._result.partitions.append(
+            {
+                "topic": self._name(key),
+                "topic_id": str(topic_id),
+                "partition": partition,
+                "start_offset": tiered.start_offset,
+                "untiered_from": tiered.released_offset,
+                "reordered_from": log.reordered_from,
+                "next_offset": log.end_offset,
+                "left_out": log.left_out,
+                "open_transactions": log.open_transactions,
+                "gaps": gaps,
+            }
+        )
+
+    def _name(self, key: LogKey) -> str:
+        return self._names.get(topic_id := _topic_of(key)) or str(topic_id)
+
+    def _note(self, key: LogKey, damage: str) -> None:
+        self._result.damage.append(f"{self._name(key)}-{split_key(key)[1]}: {damage}")
+
+
+def _topic_of(key: LogKey) -> KafkaUuid:
+    return split_key(key)[0]

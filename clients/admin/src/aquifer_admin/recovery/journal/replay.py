@@ -1,0 +1,208 @@
+"""Works out one partition's log, without I/O."""
+
+from collections.abc import Container, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.formats.batches.record_batch import (
+    RecordBatch,
+    TimestampType,
+    patch_header,
+    patch_max_timestamp_and_type,
+)
+from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
+from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
+from aquifer_core.producers.state import ProducerState
+from aquifer_core.producers.values import AppendedBatch, AppendOrigin
+
+from aquifer_admin.recovery.journal.spool import Undecided
+from aquifer_admin.recovery.journal.tiered import TieredPart
+
+_NO_PRODUCER: Final = -1
+
+
+@dataclass(slots=True, kw_only=True)
+class Evidence:
+    """What is known of a log besides its entries.
+
+    Attributes:
+        manifest_epoch: Its leader epoch when the restored group offsets were committed.
+        leader_epoch: The highest that any source names.
+        end_offset: The mirror has reached it.
+        log_append_time: The topic's timestamp type; None if it leaves that to the brokers.
+        displaced_aborts: By producer id, the offsets of abort markers that a later owner gave away.
+    """
+
+    manifest_epoch: int = 0
+    leader_epoch: int = 0
+    start_offset: int = 0
+    end_offset: int = 0
+    log_append_time: bool | None = None
+    displaced_aborts: dict[int, list[int]] = field(default_factory=dict)
+
+
+class LogReplay:
+    """Run `mirrored` and then `unmirrored` to their ends. They yield the entries from the released offset on.
+
+    Attributes:
+        rewind_offset: Records from this offset on may have had another, when the restored group offsets were committed.
+        reordered_from: First offset given by this rebuild; None if it gave none.
+        left_out: Stored batches that are duplicates, or that a commit would refuse.
+    """
+
+    def __init__(
+        self,
+        evidence: Evidence,
+        tiered: TieredPart,
+        producers: ProducerState,
+        files: Container[WalFileId],
+    ) -> None:
+        """`producers` are those at the end of the tiered part, and `files` those in the bucket."""
+        self.producers = producers
+        self.end_offset = tiered.end_offset
+        self.gaps = list(tiered.gaps)
+        self.damage: list[str] = []
+        self.rewind_offset: int | None = None
+        self.reordered_from: int | None = None
+        self.left_out = 0
+        self._evidence = evidence
+        self._tiered = tiered
+        self._files = files
+        self._missing_files: dict[WalFileId, int] = {}
+        self._leader_epoch = evidence.leader_epoch
+        self._is_stamped = False
+        self._doubtful: set[int] = set()
+
+    @property
+    def bounds(self) -> Bounds:
+        """Those of the rebuilt log."""
+        tiered = self._tiered
+        return Bounds(
+            self._leader_epoch, tiered.start_offset, tiered.released_offset, tiered.released_epoch
+        )
+
+    @property
+    def open_transactions(self) -> int:
+        """They hang until an operator aborts them."""
+        return sum(each.txn_first_offset is not None for each in self.producers.entries())
+
+    def mirrored(self, entries: Iterable[bytes]) -> Iterator[bytes]:
+        """Takes the entries after the tiered part, in order. They keep their offsets, also after a gap."""
+        start = self._tiered.start_offset
+        for found in entries:
+            batch = batch_of(found)
+            if batch.base_offset < self.end_offset:
+                continue  # It contradicts a segment. The rest of its offsets are a gap.
+            self._skip_to(batch.base_offset)
+            entry = self._settled(found) if found[0] == Kind.MARKER else found
+            self._append(entry)
+            if self.end_offset > start:
+                self._check(entry, batch)
+                yield entry
+        self._skip_to(max(start, self._evidence.end_offset))
+
+    def unmirrored(self, batches: Iterable[Undecided], now_ms: int) -> Iterator[bytes]:
+        """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
+
+        No marker follows a transactional one: its transaction is unknown, and can only be aborted.
+        """
+        mirrored_end, epoch = self.end_offset, self._leader_epoch + EPOCH_GAP
+        if self.rewind_offset is None:
+            self.rewind_offset = mirrored_end
+        for each in batches:
+            if self._is_admitted(each):
+                self.reordered_from = mirrored_end
+                self._append(entry := self._placed(each, epoch))
+                self._check(entry, batch_of(entry))
+                yield entry
+        has_last_offset = not self.gaps or self.gaps[-1].stop < self.end_offset
+        if not has_last_offset:
+            # A copy ends with its last entry. Consumers skip this one.
+            yield Marker(self.end_offset - 1, epoch, now_ms, _NO_PRODUCER, -1, -1, False).encode()
+            self._leader_epoch = epoch
+        if missing := self._missing_files:
+            file, offset = next(iter(missing.items()))
+            self.damage.append(
+                f"WAL file {file}, which has offset {offset}, is missing"
+                + (f", as are {len(missing) - 1} more" if len(missing) > 1 else "")
+            )
+
+    def _skip_to(self, offset: int) -> None:
+        """What was skipped may have aborted any open transaction."""
+        start = self._tiered.start_offset
+        if offset <= self.end_offset:
+            return
+        if self.end_offset < start:
+            self.producers = ProducerState()
+        if gap := range(max(self.end_offset, start), offset):
+            self.gaps.append(gap)
+        self._doubtful.update(
+            each.producer_id
+            for each in self.producers.entries()
+            if each.txn_first_offset is not None
+        )
+        self.end_offset = offset
+
+    def _settled(self, entry: bytes) -> bytes:
+        """A commit becomes an abort if it would also commit records whose own marker is lost."""
+        marker = Marker.decode(entry)
+        producer = self.producers.get(marker.producer_id)
+        first = None if producer is None else producer.txn_first_offset
+        aborts = self._evidence.displaced_aborts.get(marker.producer_id, [])
+        is_doubtful = marker.producer_id in self._doubtful or (
+            first is not None and any(first < offset <= marker.offset for offset in aborts)
+        )
+        self._doubtful.discard(marker.producer_id)
+        if not (marker.commit and is_doubtful):
+            return entry
+        self.damage.append(
+            f"the transaction of producer {marker.producer_id} at offsets {first}-{marker.offset}"
+            " is aborted, because a part of it may have been"
+        )
+        return marker._replace(commit=False).encode()
+
+    def _is_admitted(self, stored: Undecided) -> bool:
+        batch = RecordBatch(stored.placeholder)
+        try:
+            is_admitted = self.producers.check(batch, AppendOrigin.CLIENT) is None
+        except InvalidTxnStateError:
+            # The marker between two transactions was not mirrored. They hang as one.
+            is_admitted = batch.is_transactional
+        except ProducerError as error:
+            is_admitted = False
+            if stored.was_accepted:
+                self.damage.append(
+                    f"the batch that had offset {batch.base_offset} before a database failover is"
+                    f" left out: {error.message}"
+                )
+        self.left_out += not is_admitted
+        return is_admitted
+
+    def _placed(self, stored: Undecided, leader_epoch: int) -> bytes:
+        placeholder = bytearray(stored.placeholder)
+        patch_header(placeholder, 0, self.end_offset, leader_epoch)
+        is_set = self._evidence.log_append_time
+        if self._is_stamped if is_set is None else is_set:
+            patch_max_timestamp_and_type(placeholder, 0, stored.time_ms)
+        return bytes((Kind.BATCH,)) + placeholder
+
+    def _append(self, entry: bytes) -> None:
+        batch = batch_of(entry)
+        marker = Marker.decode(entry).record if entry[0] == Kind.MARKER else None
+        self.producers.apply(batch, AppendedBatch.of(batch), marker)
+        self.end_offset = batch.next_offset
+        self.producers.on_high_watermark(self.end_offset)
+        self._leader_epoch = max(self._leader_epoch, batch.partition_leader_epoch)
+        if marker is None:
+            self._is_stamped = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+
+    def _check(self, entry: bytes, batch: RecordBatch) -> None:
+        # An earlier rebuild may have ordered it.
+        is_newer = batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
+        if is_newer and self.rewind_offset is None:
+            self.rewind_offset = batch.base_offset
+        if entry[0] == Kind.BATCH and (file := coordinates_of(batch).file) not in self._files:
+            self._missing_files.setdefault(file, batch.base_offset)

@@ -1,0 +1,124 @@
+"""Sorts the journal by partition. It can exceed the memory, so it is kept in a temporary SQLite database."""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.entries import Kind, Outcome, batch_of
+from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.placeholder import encoded_coordinates
+
+_SCHEMA: Final = """
+PRAGMA cache_size = -32768;
+PRAGMA journal_mode = OFF;
+CREATE TABLE entry (
+  key, first_offset, term, last_offset, stored, data, PRIMARY KEY (key, first_offset, term)) WITHOUT ROWID;
+CREATE INDEX entry_by_coordinates ON entry (key, stored);
+CREATE TABLE outcome (stored, error_code, PRIMARY KEY (stored, error_code)) WITHOUT ROWID;
+CREATE TABLE batch (
+  arrival INTEGER PRIMARY KEY, key, stored UNIQUE, producer_id, producer_epoch, sequence, time_ms, was_accepted, data);
+CREATE INDEX batch_by_log ON batch (key);
+"""
+_DECIDED: Final = """
+EXISTS (SELECT 1 FROM entry e WHERE e.key = b.key AND e.stored = b.stored) OR
+EXISTS (SELECT 1 FROM outcome o WHERE o.stored = b.stored AND (o.error_code = 0 OR NOT b.was_accepted))"""
+# A batch takes its turn when it and all earlier batches of its producer have arrived. Sequences wrap around.
+_UNDECIDED: Final = f"""
+WITH placed AS (
+  SELECT *, (sequence - first_value(sequence) OVER (PARTITION BY producer_id, producer_epoch ORDER BY arrival)
+    + (3 << 30)) % (1 << 31) AS place
+  FROM batch b WHERE key = ? AND NOT ({_DECIDED})),
+copied AS (
+  SELECT *, min(arrival) OVER (PARTITION BY producer_id, producer_epoch, place) AS first_arrival FROM placed)
+SELECT data, time_ms, was_accepted FROM copied
+ORDER BY CASE WHEN producer_id < 0 THEN arrival
+  ELSE max(first_arrival) OVER (PARTITION BY producer_id ORDER BY producer_epoch, place) END, producer_epoch, place, arrival
+"""
+
+
+class Undecided(NamedTuple):
+    """A stored batch that has no place in the journal.
+
+    Attributes:
+        time_ms: When its file was stored.
+        was_accepted: It had a place, which a later owner gave away.
+    """
+
+    placeholder: bytes
+    time_ms: int
+    was_accepted: bool
+
+
+class Spool:
+    """Adding anything twice changes nothing. Methods raise `sqlite3.Error` if the temporary directory is full."""
+
+    def __init__(self) -> None:
+        self._database = sqlite3.connect("")
+        self._database.executescript(_SCHEMA)
+
+    def close(self) -> None:
+        """Frees its disk space."""
+        self._database.close()
+
+    def clear(self) -> None:
+        """Removes everything."""
+        self._database.executescript("DELETE FROM entry; DELETE FROM outcome; DELETE FROM batch")
+
+    def add_entries(self, term: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
+        """Adds an owner's batches, markers and outcomes."""
+        placed, outcomes = [], []
+        for key, entry in entries:
+            if entry[0] == Kind.OUTCOME:
+                outcomes.append(Outcome.decode(entry)[:2])
+            else:
+                batch = batch_of(entry)
+                stored = encoded_coordinates(entry[1:]) if entry[0] == Kind.BATCH else None
+                placed.append((key, batch.base_offset, term, batch.last_offset, stored, entry))
+        self._database.executemany("INSERT OR IGNORE INTO entry VALUES (?, ?, ?, ?, ?, ?)", placed)
+        self._database.executemany("INSERT OR IGNORE INTO outcome VALUES (?, ?)", outcomes)
+
+    def add_batch(
+        self, key: LogKey, batch: RecordBatch, time_ms: int, *, was_accepted: bool = False
+    ) -> None:
+        """Adds the placeholder of a stored batch, after those that arrived before it."""
+        data = bytes(batch.data)
+        producer = batch.producer_id, batch.producer_epoch, batch.base_sequence
+        self._database.execute(
+            "INSERT OR IGNORE INTO batch VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)",
+            (key, encoded_coordinates(data), *producer, time_ms, was_accepted, data),
+        )
+
+    def take_displaced(self, key: LogKey) -> Iterator[bytes]:
+        """Removes the entries whose offsets a later owner gave away, after a database failover. The rest do not overlap."""
+        starts = self._database.execute(
+            "SELECT term, min(first_offset) FROM entry WHERE key = ? GROUP BY term ORDER BY term",
+            (key,),
+        ).fetchall()
+        for number, (term, _) in enumerate(starts[:-1]):
+            cut = min(offset for _, offset in starts[number + 1 :])
+            rows = "FROM entry WHERE key = ? AND term = ? AND last_offset >= ?"
+            yield from self._column(f"SELECT data {rows} ORDER BY first_offset", key, term, cut)
+            self._database.execute(f"DELETE {rows}", (key, term, cut))
+
+    def entries(self, key: LogKey, offset: int = 0) -> Iterator[bytes]:
+        """A log's batches and markers, from the one that holds an offset."""
+        query = "SELECT data FROM entry WHERE key = ? AND last_offset >= ? ORDER BY first_offset"
+        return self._column(query, key, offset)
+
+    def gaps(self, key: LogKey, start: int, end: int) -> list[range]:
+        """The offsets from `start` that no entry has, up to the last entry or `end`."""
+        query = "SELECT first_offset, last_offset FROM entry WHERE key = ? AND last_offset >= ? ORDER BY 1"
+        gaps = []
+        for first, last in self._database.execute(query, (key, start)):
+            if first > start:
+                gaps.append(range(start, first))
+            start = last + 1
+        return [*gaps, range(start, end)] if start < end else gaps
+
+    def undecided(self, key: LogKey) -> Iterator[Undecided]:
+        """A log's batches in the order of their arrival, but each producer's in the order of its epochs and sequences."""
+        return map(Undecided._make, self._database.execute(_UNDECIDED, (key,)))
+
+    def _column(self, query: str, *values: object) -> Iterator[bytes]:
+        return (row[0] for row in self._database.execute(query, values))

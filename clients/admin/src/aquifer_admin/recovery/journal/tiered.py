@@ -1,0 +1,88 @@
+"""Finds where a partition's tiered segments end and its journal takes over."""
+
+from collections.abc import Callable, Iterable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.storage.v1.remote_storage_service_pb2 import FetchIndexRequest
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.producers.state import ProducerState
+
+from aquifer_admin.connection import Peer
+
+Segment = segment_pb2.RemoteLogSegmentMetadata
+
+
+@dataclass(slots=True)
+class TieredPart:
+    """The segments that a log continues.
+
+    Attributes:
+        start_offset: Of the log.
+        last: It may end below the start, and then serves only for its producers.
+        gaps: Offsets that are neither deleted, nor in a segment or the journal.
+    """
+
+    start_offset: int
+    last: Segment | None = None
+    gaps: list[range] = field(default_factory=list)
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after the last segment; 0 if there is none."""
+        return self.last.end_offset + 1 if self.last else 0
+
+    @property
+    def released_offset(self) -> int:
+        """The first offset that needs the journal."""
+        return max(self.start_offset, self.end_offset)
+
+    @property
+    def released_epoch(self) -> int:
+        """Leader epoch of the record before it; -1 if that is deleted."""
+        if self.last is None or self.end_offset <= self.start_offset:
+            return -1
+        starts = self.last.segment_leader_epochs
+        return max(epoch for epoch in starts if starts[epoch] < self.end_offset)
+
+
+def find_tiered_part(
+    segments: Iterable[Segment], start_offset: int, has_journal: Callable[[range], bool]
+) -> TieredPart:
+    """Segments are uploaded concurrently, so one can be there without its predecessor. The log then continues before it.
+
+    Args:
+        segments: The partition's.
+        start_offset: Earlier records are known to be deleted.
+        has_journal: Whether the journal can serve all these offsets.
+    """
+    part = TieredPart(start_offset)
+    ordered = sorted(segments, key=lambda each: each.start_offset)
+    end_offset = max((each.end_offset + 1 for each in ordered), default=0)
+    for each in ordered:
+        if each.start_offset > (reached := part.released_offset):
+            if has_journal(range(reached, end_offset)):
+                break
+            part.gaps.append(range(reached, each.start_offset))
+            if reached == part.start_offset:
+                part.start_offset = each.start_offset
+        if each.end_offset >= part.end_offset:
+            part.last = each
+    return part
+
+
+async def read_producers(storage: Peer, segment: Segment) -> ProducerState:
+    """The producers as of a segment's end.
+
+    Raises:
+        RemoteResourceNotFoundError: The segment or its snapshot does not exist.
+        CorruptDataError: It is corrupt.
+    """
+    request = FetchIndexRequest(
+        metadata=segment, index_type=segment_pb2.INDEX_TYPE_PRODUCER_SNAPSHOT
+    )
+    method = RemoteStorageServiceStub(storage.channel).FetchIndex
+    async with aclosing(storage.read(method, request)) as pieces:
+        snapshot = b"".join([each.data async for each in pieces])
+    return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)

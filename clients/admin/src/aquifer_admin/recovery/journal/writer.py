@@ -1,0 +1,92 @@
+"""Writes a new generation of the journal, to the mirror and to the database."""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_core.journal.entries import Kind, batch_of, encode_floor
+from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, start_of
+from aquifer_core.journal.logs import NO_LOG, ONLY_SHARD, LogKey
+from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.journal.rounds import Round
+from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, StoredLog
+from aquifer_rpc.journal_convert import chunk_to_pb, log_to_pb
+
+from aquifer_admin.connection import Peer
+
+_PART_BYTES: Final = 1 << 20
+_CHUNK_ENTRIES: Final = 2_000
+_MIN_TIMEOUT_S: Final = 300.0
+
+
+class GenerationWriter:
+    """The generation repeats every entry that is not tiered, so it needs no earlier one.
+
+    Nothing uses what is written before `finish`, and a later writer replaces it.
+    """
+
+    def __init__(
+        self,
+        metadata: Peer,
+        mirror: JournalMirror | None,
+        *,
+        version: int,
+        generation: int,
+        floor: int,
+    ) -> None:
+        """A rehearsal has no `mirror` to write. `version` is the restore's, and `floor` no lower than any stored file's epoch."""
+        self._metadata = metadata
+        self._mirror = mirror
+        self._version = version
+        self._floor = floor
+        self._head = start_of(generation)
+        self._start_part()
+
+    async def add_entries(self, key: LogKey, start_offset: int, entries: Iterator[bytes]) -> None:
+        """Adds a log's batches and markers, which continue it at an offset."""
+        while some := list(islice(entries, _CHUNK_ENTRIES)):
+            end_offset, wal_epoch = batch_of(some[-1]).next_offset, self._floor + 1
+            files = (coordinates_of(batch_of(each)).file for each in some if each[0] == Kind.BATCH)
+            oldest = min((each.epoch for each in files), default=wal_epoch)
+            chunk = Chunk(key, start_offset, end_offset, oldest, wal_epoch, b"".join(some))
+            await self._add(key, some, size_bytes=len(chunk.entries))
+            self._part.chunks.append(chunk_to_pb(chunk))
+            start_offset = end_offset
+
+    async def add_log(self, log: StoredLog, topic: str, rewind_offset: int) -> None:
+        """Adds a log's state after its entries."""
+        message = pb.RestoredLog(log=log_to_pb(log), topic=topic, rewind_offset=rewind_offset)
+        await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
+        self._part.logs.append(message)
+
+    async def finish(self, *, seal: bool) -> None:
+        """Hands the journal to the coordinators. Without a `seal`, a repeat of the rebuild may still replace the generation."""
+        self._body += (NO_LOG, encode_floor(self._floor))
+        await self._write(SEALING_TERM if seal else REBUILD_TERM, is_last=True)
+
+    async def _add(self, key: LogKey, entries: Iterable[bytes], *, size_bytes: int) -> None:
+        if self._body and self._size_bytes + size_bytes > _PART_BYTES:
+            await self._write(REBUILD_TERM, is_last=False)
+        for each in entries:
+            self._body += (key, each)
+        self._size_bytes += size_bytes
+
+    async def _write(self, term: int, *, is_last: bool) -> None:
+        written = Round.after(self._head, term, self._floor + 1, b"".join(self._body))
+        self._head = written.head
+        if self._mirror is not None:
+            name = MirrorObject(written.wal_epoch, ONLY_SHARD, term, written.head.sequence)
+            await self._mirror.put(name, written.data)
+        if is_last:
+            self._part.head.sequence, self._part.head.hash = written.head
+        peer = self._metadata
+        method = ClusterRecoveryServiceStub(peer.channel).RestoreJournal
+        await peer.ask(method, self._part, timeout_s=max(peer.timeout_s, _MIN_TIMEOUT_S))
+        self._start_part()
+
+    def _start_part(self) -> None:
+        self._part = pb.RestoreJournalRequest(version=self._version, wal_epoch=self._floor + 1)
+        self._body: list[bytes] = []
+        self._size_bytes = 0

@@ -1,0 +1,157 @@
+"""The journal's part of a recovery. The `aquifer` command works it out from the bucket, and sends it in parts."""
+
+import uuid
+from collections.abc import Collection, Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.journal.logs import ONLY_SHARD, LogKey, split_key
+from aquifer_core.journal.rounds import Head
+from sqlalchemy import Table, delete, func, select, text, update
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
+from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
+
+_SHARD: Final = tables.journal_shard.c
+_FOR_EVER: Final = timedelta(days=36_500)
+# The row keeps the name of a topic that is newer than the manifest.
+_NAME_PARTITION: Final = text("""
+INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)
+VALUES (:topic_id, :partition, :topic, -1, 0) ON CONFLICT DO NOTHING
+""")
+_REWIND: Final = text("""
+WITH shares AS (
+  UPDATE share_state SET start_offset = least(start_offset, :offset), ranges = '[]'
+  WHERE topic_id = :topic_id AND partition = :partition)
+UPDATE group_offset SET "offset" = :offset, leader_epoch = -1
+WHERE topic = (SELECT name FROM topic WHERE topic_id = :topic_id) AND partition = :partition AND "offset" > :offset
+""")
+
+
+def known_logs(newest: ClusterManifest, stored: ClusterManifest | None) -> list[KnownLog]:
+    """The coordinated partitions to restore. Their offsets are the stored manifest's: the database may hold an earlier attempt."""
+    written = {
+        (topic.topic_id, each.partition): each
+        for topic in (stored.topics if stored else ())
+        for each in topic.partitions
+    }
+    logs = []
+    for topic in newest.topics:
+        for each in topic.partitions if is_coordinated(topic.configs) else ():
+            old = written.get((topic.topic_id, each.partition))
+            starts = (each.log_start_offset, old and old.log_start_offset)
+            logs.append(
+                KnownLog(
+                    topic_id=str(from_uuid(topic.topic_id)),
+                    partition=each.partition,
+                    leader_epoch=each.leader_epoch,
+                    log_start_offset=max(start or 0 for start in starts),
+                    end_offset=old.end_offset if old else 0,
+                    timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
+                )
+            )
+    return logs
+
+
+async def hold_journal(connection: AsyncConnection, version: int, *, is_own: bool) -> None:
+    """Takes the shard from its owner until the last part is stored. The cluster's own rounds and chunks stay, as a further source."""
+    if not is_own:
+        for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
+            await connection.execute(delete(table))
+    held = {"owner": _holder(version), "address": "", "lease_expires_at": func.now() + _FOR_EVER}
+    await connection.execute(
+        insert(tables.journal_shard)
+        .values(shard=ONLY_SHARD, head_hash=Head().hash, **held)
+        .on_conflict_do_update(index_elements=["shard"], set_=held | {"term": _SHARD.term + 1})
+    )
+
+
+async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
+    """Returns whether it has completed the journal. See `RestoreJournal`."""
+    query = select(_SHARD.owner, _SHARD.head_hash).where(_SHARD.shard == ONLY_SHARD)
+    shard = (await connection.execute(query)).one_or_none()
+    if shard is None or shard.owner != _holder(part.version):
+        if shard is not None and part.head is not None and shard.head_hash == part.head.hash:
+            return False
+        raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
+    if any(each.last_wal_epoch != part.wal_epoch for each in part.chunks):
+        raise InvalidRequestError("every chunk must end in the WAL epoch of its request")
+    cluster = tables.cluster.c
+    await connection.execute(
+        update(tables.cluster).values(
+            wal_epoch=func.greatest(cluster.wal_epoch, part.wal_epoch),
+            wal_floor=func.greatest(cluster.wal_floor, part.wal_epoch - 1),
+        )
+    )
+    chunks = [_row(each._asdict()) for each in part.chunks]
+    await _upsert(connection, tables.coordinated_chunk, chunks)
+    await _store_logs(connection, part)
+    if part.head is None:
+        return False
+    await _release(connection, part.head, part.wal_epoch)
+    return True
+
+
+async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
+    """Drops the logs of the topics that were not recovered."""
+    for table in (tables.coordinated_chunk, tables.coordinated_log):
+        await connection.execute(delete(table).where(~has_id_of(table.c.topic_id, topic_ids)))
+
+
+async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
+    if not part.logs:
+        return
+    rows, partitions = [], []
+    for log, topic, rewind_offset in part.logs:
+        fields = log._asdict() | log.bounds._asdict() | {"shard": ONLY_SHARD}
+        del fields["bounds"]
+        rows.append(_row(fields))
+        partitions.append(_row({"key": log.key, "topic": topic, "offset": rewind_offset}))
+    await _upsert(connection, tables.coordinated_log, rows)
+    await connection.execute(_NAME_PARTITION, partitions)
+    await connection.execute(_REWIND, partitions)
+
+
+async def _release(connection: AsyncConnection, head: Head, wal_epoch: int) -> None:
+    """Every restore raises the WAL epoch, which therefore tells its chunks from older ones."""
+    chunk = tables.coordinated_chunk
+    await connection.execute(delete(chunk).where(chunk.c.last_wal_epoch != wal_epoch))
+    await connection.execute(delete(tables.journal))
+    await connection.execute(
+        update(tables.journal_shard)
+        .where(_SHARD.shard == ONLY_SHARD)
+        .values(
+            owner="",
+            lease_expires_at=func.to_timestamp(0),
+            head_sequence=head.sequence,
+            head_hash=head.hash,
+            checkpoint_sequence=head.sequence,
+            floor=wal_epoch - 1,
+        )
+    )
+
+
+async def _upsert(
+    connection: AsyncConnection, table: Table, rows: Sequence[dict[str, Any]]
+) -> None:
+    if rows:
+        statement = insert(table)
+        values = {name: statement.excluded[name] for name in rows[0]}
+        await connection.execute(
+            statement.on_conflict_do_update(index_elements=table.primary_key, set_=values), rows
+        )
+
+
+def _row(fields: dict[str, Any]) -> dict[str, Any]:
+    topic_id, partition = split_key(LogKey(fields.pop("key")))
+    return fields | {"topic_id": to_uuid(topic_id), "partition": partition}
+
+
+def _holder(version: int) -> str:
+    return f"rebuild-{version}"
