@@ -149,7 +149,11 @@ async def test_topics_change_after_the_manifest(cluster, lost):
 
     await register(cluster.stub, 1, features=[COORDINATED_FEATURE])
     undone = pb.NewTopic(
-        name="deleted", topic_id=str(deleted.topic_id), num_partitions=1, configs=COORDINATED
+        name="deleted",
+        topic_id=str(deleted.topic_id),
+        num_partitions=1,
+        replication_factor=1,
+        configs=COORDINATED,
     )
     response = await call_unary(cluster.stub.CreateTopics, pb.CreateTopicsRequest(topics=[undone]))
     assert "would start at 0 again" in response.results[0].error_message
@@ -241,7 +245,7 @@ async def test_old_epochs_are_free_only_after_confirmation(cluster, lost):
     assert (use.is_free(5), free) == (True, {lost.term: True, 1: False})
 
 
-@pytest.mark.parametrize("parts", [0, 2, 3])
+@pytest.mark.parametrize("parts", [0, 4, 100])
 async def test_nothing_runs_on_an_interrupted_rebuild_and_a_repeat_completes_it(
     cluster, lost, monkeypatch, parts
 ):
@@ -255,7 +259,7 @@ async def test_nothing_runs_on_an_interrupted_rebuild_and_a_repeat_completes_it(
         if is_last:
             raise InterruptedError  # The mirror is sealed, and the database still waits.
 
-    monkeypatch.setattr(writer, "_PART_BYTES", 1)
+    monkeypatch.setattr(writer, "_PART_BYTES", 50)
     monkeypatch.setattr(writer, "_CHUNK_ENTRIES", 1)
     with monkeypatch.context() as patch:
         patch.setattr(writer.GenerationWriter, "_write", interrupted)
@@ -268,6 +272,7 @@ async def test_nothing_runs_on_an_interrupted_rebuild_and_a_repeat_completes_it(
 
     await cluster.json(APPLY)
     assert await cluster.entries() == entries
+    assert (await cluster.log()).producers == producers_after(*entries).to_snapshot()
     assert (await cluster.own_shard()).owner == "owner"
 
 

@@ -81,7 +81,12 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                 version=request.version,
                 wal_epoch=request.wal_epoch,
                 logs=[
-                    RestoredLog(log_from_pb(each.log), each.topic, each.rewind_offset)
+                    RestoredLog(
+                        log_from_pb(each.log),
+                        each.topic,
+                        each.rewind_offset,
+                        each.producers_position,
+                    )
                     for each in request.logs
                 ],
                 chunks=list(map(chunk_from_pb, request.chunks)),

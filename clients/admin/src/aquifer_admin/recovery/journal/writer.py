@@ -57,9 +57,16 @@ class GenerationWriter:
 
     async def add_log(self, log: StoredLog, topic: str, rewind_offset: int) -> None:
         """Adds a log's state after its entries."""
-        message = pb.RestoredLog(log=log_to_pb(log), topic=topic, rewind_offset=rewind_offset)
-        await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
-        self._part.logs.append(message)
+        for position in range(0, len(log.producers) or 1, _PART_BYTES):
+            piece = log._replace(producers=log.producers[position : position + _PART_BYTES])
+            message = pb.RestoredLog(
+                log=log_to_pb(piece),
+                topic=topic,
+                rewind_offset=rewind_offset,
+                producers_position=position,
+            )
+            await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
+            self._part.logs.append(message)
 
     async def finish(self, *, seal: bool) -> None:
         """Hands the journal to the coordinators. Without a `seal`, a repeat of the rebuild may still replace the generation."""

@@ -405,10 +405,13 @@ class RestoredLog(_message.Message):
     LOG_FIELD_NUMBER: _builtins.int
     TOPIC_FIELD_NUMBER: _builtins.int
     REWIND_OFFSET_FIELD_NUMBER: _builtins.int
+    PRODUCERS_POSITION_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name."""
     rewind_offset: _builtins.int
     """Groups that are beyond this offset return to it, because later records may have moved."""
+    producers_position: _builtins.int
+    """A large producer snapshot takes several messages. This one has the bytes from this position."""
     @_builtins.property
     def log(self) -> _journal_service_pb2.CoordinatedLog:
         """Its state."""
@@ -419,10 +422,11 @@ class RestoredLog(_message.Message):
         log: _journal_service_pb2.CoordinatedLog | None = ...,
         topic: _builtins.str = ...,
         rewind_offset: _builtins.int = ...,
+        producers_position: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["log", b"log"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["log", b"log", "rewind_offset", b"rewind_offset", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log", b"log", "producers_position", b"producers_position", "rewind_offset", b"rewind_offset", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -73,6 +73,7 @@ class RestoredLog(NamedTuple):
     log: StoredLog
     topic: str
     rewind_offset: int
+    producers_position: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,6 +25,10 @@ _NAME_PARTITION: Final = text("""
 INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)
 VALUES (:topic_id, :partition, :topic, -1, 0) ON CONFLICT DO NOTHING
 """)
+_CONTINUE_PRODUCERS: Final = text("""
+UPDATE coordinated_log SET producers = substr(producers, 1, CAST(:position AS int)) || :data
+WHERE topic_id = :topic_id AND partition = :partition
+""")
 _REWIND: Final = text("""
 WITH shares AS (
   UPDATE share_state SET start_offset = least(start_offset, :offset), ranges = '[]'
@@ -105,17 +109,21 @@ async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[u
 
 
 async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
-    if not part.logs:
-        return
-    rows, partitions = [], []
-    for log, topic, rewind_offset in part.logs:
+    rows, partitions, continued = [], [], []
+    for log, topic, rewind_offset, position in part.logs:
+        if position:
+            continued.append(_row({"key": log.key, "position": position, "data": log.producers}))
+            continue
         fields = log._asdict() | log.bounds._asdict() | {"shard": ONLY_SHARD}
         del fields["bounds"]
         rows.append(_row(fields))
         partitions.append(_row({"key": log.key, "topic": topic, "offset": rewind_offset}))
     await _upsert(connection, tables.coordinated_log, rows)
-    await connection.execute(_NAME_PARTITION, partitions)
-    await connection.execute(_REWIND, partitions)
+    if partitions:
+        await connection.execute(_NAME_PARTITION, partitions)
+        await connection.execute(_REWIND, partitions)
+    if continued:
+        await connection.execute(_CONTINUE_PRODUCERS, continued)
 
 
 async def _release(connection: AsyncConnection, head: Head, wal_epoch: int) -> None:
