@@ -45,7 +45,7 @@ class Cluster(RecoverableCluster):
         return log
 
     async def entries(self, partition=T):
-        chunks = await self.journal.chunks(key_of(partition), 0)
+        chunks = await self.journal.chunks({key_of(partition): 0})
         return list(split_entries(b"".join(each.entries for each in chunks)))
 
     async def own_shard(self):

@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Any, cast
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.journal.entries import Bounds, Kind, decode_floor
@@ -129,8 +128,7 @@ async def _read_object(
 
 async def _read_database(database: JournalStore, found: Generation, spool: Spool) -> None:
     try:
-        # Every implementation is an async generator.
-        async with aclosing(cast(Any, database.rounds(ONLY_SHARD))) as rounds:
+        async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
             async for each in rounds:
                 found.add([each], spool)
     except CorruptDataError as error:

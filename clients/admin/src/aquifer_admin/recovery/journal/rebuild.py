@@ -277,7 +277,7 @@ class _Rebuild:
     async def _fill(self, database: JournalStore, key: LogKey, gap: range) -> None:
         """Chunks hold mirrored entries only, so those of any backup are right."""
         offset = gap.start
-        while offset < gap.stop and (chunks := await database.chunks(key, offset)):
+        while offset < gap.stop and (chunks := await database.chunks({key: offset})):
             for entry in split_entries(b"".join(each.entries for each in chunks)):
                 batch = batch_of(entry)
                 is_padding = entry[0] == Kind.MARKER and batch.producer_id < 0

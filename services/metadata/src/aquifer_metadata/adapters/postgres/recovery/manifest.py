@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
@@ -141,9 +142,9 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 
 # Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
-_CLUSTER: Final = text("""
+_CLUSTER: Final = text(f"""
 SELECT cluster_id, version, next_producer_id,
-  ARRAY(SELECT broker_id FROM broker WHERE alive AND 'stateless' <> ALL (features)
+  ARRAY(SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)
         UNION SELECT unnest(replicas) FROM topic_partition WHERE topic_id NOT IN (SELECT topic_id FROM coordinated_log) ORDER BY 1) AS brokers,
   ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
         UNION SELECT unnest(deleted_topic_ids) FROM cluster_change

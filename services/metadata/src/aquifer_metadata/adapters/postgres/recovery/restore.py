@@ -31,11 +31,11 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
     running_brokers,
     save_state,
 )
+from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
 
 _PRODUCER_ID_GAP: Final = 2**40
-_FIRST_STATELESS_ID: Final = 1_000_000_000
 _OFFSETS: Final = {"log_start_offset", "end_offset"}
 
 # The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
@@ -76,7 +76,7 @@ async def restore(
     kept = {each.topic_id for each in newest.topics}
     dropped = [each for each in current.topics if each.topic_id not in kept]
     excluded = [*newest.excluded_topic_ids, *(each.topic_id for each in dropped)]
-    copiers = [each for each in options.segment_brokers if each < _FIRST_STATELESS_ID]
+    copiers = [each for each in options.segment_brokers if each < stateless.FIRST_ID]
     known_brokers = newest.brokers or (stored.brokers if stored else copiers)
     result = RestoreResult(
         cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
