@@ -12,6 +12,7 @@ from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreService
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
+from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.request_context import despite_outdated_database
@@ -110,8 +111,10 @@ async def _check(session: Session) -> Report:
     ]
     if recovery is not None and recovery.outdated and not errors:  # an older metadata service
         errors.append("recovery: the database is out of date; see `aquifer metadata rebuild`")
+    if recovery is not None and AWAITED_JOURNAL in recovery.awaited_brokers:
+        errors.append(f"recovery: {JOURNAL_PENDING}")
     # Without topics this may be an Apache Kafka cluster, whose brokers never report.
-    if recovery is not None and recovery.awaited_brokers and snapshot.topics:
+    elif recovery is not None and recovery.awaited_brokers and snapshot.topics:
         errors.append(f"recovery: waiting for brokers {list(recovery.awaited_brokers)} to start")
     errors += await clock_errors(session, {s["address"] for s in services if not _is_down(s)})
     try:

@@ -31,7 +31,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated
+from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, unconfirmed_epochs
 from aquifer_metadata.adapters.postgres.recovery.state import load_state
 from aquifer_metadata.adapters.postgres.tables import coordinated_chunk, journal_shard
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
@@ -247,6 +247,7 @@ class SqlJournalStore:
             ranges = select(chunk.first_wal_epoch, chunk.last_wal_epoch).distinct()
             rows = await connection.execute(ranges.where(chunk.first_wal_epoch <= floor))
             used = frozenset((first, last) for first, last in rows)
+            used |= await unconfirmed_epochs(connection)
             return EpochUse(cluster_id=shards.cluster_id, floor=floor, used=used)
 
         return await self._database.snapshot(work)
