@@ -15,6 +15,7 @@ async def test_counts_are_exact_across_a_broker_kill(streams_command, tmp_path):
     stack_settings = StackSettings(
         data_dir=tmp_path / "cluster",
         brokers=3,
+        coordinators=0,
         fsync=False,
         broker={"group.initial.rebalance.delay.ms": "0"},
     )

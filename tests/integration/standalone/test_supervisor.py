@@ -1,13 +1,15 @@
 """The supervisor starts processes in order, keeps them running and leaves none behind."""
 
+import asyncio
 import signal
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
 import pytest
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.process import ProcessState
 from aquifer_standalone.spec import ProcessSpec, Readiness, RestartPolicy
@@ -77,6 +79,33 @@ class Journal:
 @pytest.fixture
 def journal(tmp_path: Path) -> Journal:
     return Journal(tmp_path / "journal")
+
+
+async def test_processes_are_added_and_removed_at_run_time(
+    tmp_path: Path, journal: Journal
+) -> None:
+    supervisor = Supervisor([journal.program("store")], data_dir=tmp_path)
+    first, second = (journal.program(name, depends_on=("store",)) for name in ("first", "second"))
+    with pytest.raises(PreconditionError, match="before adding first"):
+        await supervisor.add(first)
+    async with supervisor:
+        await asyncio.gather(supervisor.add(first), supervisor.add(second))
+        with pytest.raises(InvalidConfigurationError, match="two processes are named first"):
+            await supervisor.add(first)
+        with pytest.raises(ProcessFailedError):
+            await supervisor.add(
+                replace(
+                    first,
+                    name="broken",
+                    argv=(sys.executable, "-S", "-V"),
+                    readiness=journal.has("never"),
+                )
+            )
+        with pytest.raises(PreconditionError, match="remove first, second before store"):
+            await supervisor.remove("store")
+        await supervisor.remove("first")
+        assert [each.name for each in supervisor.status()] == ["store", "second"]
+    assert journal.events()[3:] == ["first stopped", "second stopped", "store stopped"]
 
 
 async def test_dependencies_start_first_and_stop_last(tmp_path: Path, journal: Journal) -> None:

@@ -1,3 +1,4 @@
+import pytest
 from aquifer_rpc.auth.identities import Identities
 from aquifer_standalone.background import status
 from aquifer_standalone.security.credentials import Credentials, is_secure
@@ -34,3 +35,24 @@ def test_files_saved_by_powershell_are_read(tmp_path):
 def test_status_shows_the_folder_as_text(tmp_path, capsys):
     assert status(tmp_path / "[" / "x]\x1b[2J") == 1
     assert capsys.readouterr().out.replace("\n", "").endswith(r"[/x]\x1b[2J")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_folder_from_before_the_coordinator_admits_it_once(tmp_path, encoding):
+    credentials = Credentials(tmp_path)
+    file = credentials.identities_file
+    before = [line for line in file.read_text().splitlines() if "coordinator" not in line]
+    before.append("on-call operator cert:laptop")
+    file.write_text("\n".join(before), encoding)
+    credentials.token_file("coordinator").unlink()
+
+    Credentials(tmp_path).admit_coordinator()
+    assert file.read_text().splitlines()[: len(before)] == before
+    identities = Identities.read(file)
+    token = credentials.token_file("coordinator").read_text().strip()
+    assert identities.by_certificate(["coordinator"]).role == "coordinator"
+    assert identities.by_token(token).role == "coordinator"
+
+    file.write_text("\n".join(before))
+    Credentials(tmp_path).admit_coordinator()
+    assert file.read_text().splitlines() == before

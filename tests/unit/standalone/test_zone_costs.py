@@ -21,8 +21,9 @@ def test_costs_scale_to_a_tebibyte():
     assert measured.requests_usd_per_tib == pytest.approx(5.9392)
 
 
-async def test_a_link_counts_bytes_both_ways_and_only_wal_requests():
+async def test_a_link_counts_bytes_both_ways_and_only_wal_and_mirror_requests():
     targets = (b"PUT /b/wal/1", b"GET /b/wal/1", b"PUT /b/topic/1", b"GET /b?prefix=wal/")
+    targets += (b"PUT /b/_aquifer/journal/1", b"DELETE /b/_aquifer/journal/1")
     requests = [each + b" HTTP/1.1\r\n" for each in targets]
 
     async def echo(reader, writer):
@@ -41,4 +42,5 @@ async def test_a_link_counts_bytes_both_ways_and_only_wal_requests():
                 assert await reader.readline() == request.lower()
             assert await reader.read() == b""
     assert link.wal_requests == {"PUT": 1, "GET": 1}
+    assert link.mirror_puts == 1
     assert link.size_bytes == 2 * sum(map(len, requests))

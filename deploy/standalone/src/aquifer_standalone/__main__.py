@@ -5,6 +5,7 @@ import asyncio
 import io
 import sys
 from pathlib import Path
+from typing import Any
 
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
@@ -51,13 +52,13 @@ def _parser() -> argparse.ArgumentParser:
     _add_stack_options(run)
     run.set_defaults(
         run=lambda a: asyncio.run(
-            run_until_signal(a.data, a.brokers, a.otlp, _backends(a), secure=a.secure)
+            run_until_signal(a.data, a.brokers, a.otlp, _backends(a), **_options(a))
         )
     )
 
     start = commands.add_parser("up", help="start everything in the background")
     _add_stack_options(start)
-    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp, _backends(a), secure=a.secure))
+    start.set_defaults(run=lambda a: up(a.data, a.brokers, a.otlp, _backends(a), **_options(a)))
 
     for name, action, text in (
         ("down", down, "stop what `up` started"),
@@ -98,7 +99,7 @@ def _parser() -> argparse.ArgumentParser:
     )
 
     diskless = commands.add_parser(
-        "demo-diskless", help="compare a classic and a diskless topic in three zones"
+        "demo-diskless", help="compare classic, leader-based and coordinated topics in three zones"
     )
     diskless.add_argument(
         "--input",
@@ -132,6 +133,18 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     parser.add_argument("--brokers", type=_count, default=3, metavar="N")
     parser.add_argument(
+        "--coordinators",
+        type=_count,
+        default=1,
+        metavar="N",
+        help="batch coordinators: 0 for no coordinated topics, 2 for a standby (default: 1)",
+    )
+    parser.add_argument(
+        "--stateless",
+        action="store_true",
+        help="run stateless brokers, which serve only coordinated topics",
+    )
+    parser.add_argument(
         "--secure",
         action="store_true",
         help="generate certificates and credentials and require them; the folder then stays secure",
@@ -149,6 +162,10 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
         choices=[each.value for each in Database],
         help="existing is set by AQUIFER_METADATA_DATABASE__DSN (default: the folder's, or embedded)",
     )
+
+
+def _options(arguments: argparse.Namespace) -> dict[str, Any]:
+    return {name: getattr(arguments, name) for name in ("secure", "coordinators", "stateless")}
 
 
 def _backends(arguments: argparse.Namespace) -> Backends:

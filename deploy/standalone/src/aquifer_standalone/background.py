@@ -35,6 +35,8 @@ def up(
     backends: Backends,
     *,
     secure: bool = False,
+    coordinators: int = 1,
+    stateless: bool = False,
 ) -> int:
     """Starts everything unless it runs already, and prints where clients connect.
 
@@ -53,6 +55,8 @@ def up(
         log_file = data_dir / "standalone.log"
         command = [sys.executable, "-m", "aquifer_standalone", "--log-level", "info", "run"]
         command += ["--data", str(data_dir), "--brokers", str(brokers)]
+        command += ["--coordinators", str(coordinators)]
+        command += ["--stateless"] if stateless else []
         command += ["--store", backends.store, "--database", backends.database]
         command += ["--otlp", otlp_endpoint] if otlp_endpoint else []
         command += ["--secure"] if secure else []

@@ -13,13 +13,18 @@ def kept_text(file: Path, make: Callable[[], str]) -> str:
     The file is created atomically, so a crash cannot leave it empty.
     """
     if not file.exists():
-        fresh = file.with_name(f"{file.name}.new")
-        write_private(fresh, make())
-        fresh.replace(file)
+        replace_private(file, make())
     try:
         return decode_edited_text(file.read_bytes()).strip()
     except ValueError as error:
         raise ValueError(f"{file}: {error}") from None
+
+
+def replace_private(file: Path, text: str) -> None:
+    """Like `write_private`, but atomic."""
+    fresh = file.with_name(f"{file.name}.new")
+    write_private(fresh, text)
+    fresh.replace(file)
 
 
 def write_private(file: Path, text: str) -> None:

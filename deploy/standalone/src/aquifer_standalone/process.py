@@ -124,6 +124,11 @@ class ChildProcess:
         if not lives.cancelled() and (error := lives.exception()) is not None:
             raise error
 
+    async def kill(self) -> None:
+        """Send SIGKILL; the process stays down until `start`."""
+        self.signal(signal.SIGKILL)
+        await self.stop()
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self

@@ -12,7 +12,7 @@ from typing import Any
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.security.credentials import is_secure
 from aquifer_standalone.security.instructions import client_instructions
-from aquifer_standalone.stack import Stack, StackSettings
+from aquifer_standalone.stack import STATELESS, Stack, StackSettings
 
 STATE_FILE = "standalone.json"
 
@@ -24,12 +24,16 @@ async def run_until_signal(
     backends: Backends,
     *,
     secure: bool = False,
+    coordinators: int = 1,
+    stateless: bool = False,
 ) -> int:
     """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
     stack = Stack(
         StackSettings(
             data_dir=data_dir,
             brokers=brokers,
+            coordinators=coordinators,
+            broker=STATELESS if stateless else {},
             stable_ports=True,
             otlp_endpoint=otlp_endpoint,
             backends=backends,
@@ -85,7 +89,7 @@ async def serve_until_signal(
 
 def describe(stack: Stack) -> dict[str, Any]:
     """Running processes and their addresses, as plain data."""
-    parts = ("storage", "metadata", "manager", "s3", "postgres")
+    parts = ("storage", "metadata", "manager", "coordinator", "s3", "postgres")
     return {
         "pid": os.getpid(),
         "bootstrap_servers": stack.bootstrap,

@@ -1,15 +1,22 @@
 """The full stack on loopback: PostgreSQL, S3, the services, and broker nodes or Apache Kafka."""
 
+import asyncio
 import secrets
+import shutil
 import ssl
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from types import TracebackType
+from types import MappingProxyType, TracebackType
 from typing import Final, Self
 
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
+from aquifer_core.config.topic import is_true
+from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+from aquifer_rpc.auth.identities import Role
+from aquifer_rpc.channel import connect
 
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
@@ -17,6 +24,7 @@ from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.minio_server import MinioServer
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports
 from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import grpc_serving, kafka_serving
 from aquifer_standalone.s3 import PORT_COUNT as S3_PORT_COUNT
 from aquifer_standalone.s3 import EmbeddedS3
@@ -25,6 +33,8 @@ from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 
 BUCKET: Final = "aquifer"
+STATELESS: Final = MappingProxyType({"broker.stateless": "true"})
+"""Properties of a stateless broker, for `StackSettings.broker` or `Stack.add_broker`."""
 _ACCESS_KEY: Final = "aquifer"
 # Longer than draining and sending the last telemetry takes.
 _STOP_GRACE_S: Final = 45.0
@@ -37,9 +47,11 @@ _FIRST_PORTS: Final = {
     "s3": 7500,
     "postgres": 7600,
     "broker-internal": 7700,
+    "coordinator": 7800,
     "broker": 9092,
 }
-"""Where everything listens when ports are fixed; brokers and their log services count up from theirs."""
+"""Where everything listens when ports are fixed; several processes of a kind count up from theirs."""
+_BROKER_LISTENERS: Final = ("broker", "broker-log", "broker-internal")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +60,9 @@ class StackSettings:
 
     Attributes:
         data_dir: directory for all data and logs.
-        brokers: number of broker nodes; their ids count from 1. With none the manager, which serves them, is left out.
+        brokers: number of broker nodes; their ids count from 1, unless they are stateless. With none the manager and the
+            coordinators, which serve them, are left out.
+        coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
         secure: TLS, authentication and authorization on the services and broker nodes.
@@ -56,12 +70,13 @@ class StackSettings:
         stable_ports: the ports of the README instead of free ones.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         fsync: False trades safety against power loss for speed.
-        storage, metadata, manager: further environment variables of a service.
-        broker: further properties of every broker.
+        storage, metadata, manager, coordinator: further environment variables of a service.
+        broker: further properties of every broker, such as `STATELESS`.
     """
 
     data_dir: Path
     brokers: int = 3
+    coordinators: int = 1
     kafka: KafkaSettings | None = None
     backends: Backends = field(default_factory=Backends)
     secure: bool = False
@@ -72,23 +87,34 @@ class StackSettings:
     storage: Mapping[str, str] = field(default_factory=dict)
     metadata: Mapping[str, str] = field(default_factory=dict)
     manager: Mapping[str, str] = field(default_factory=dict)
+    coordinator: Mapping[str, str] = field(default_factory=dict)
     broker: Mapping[str, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if self.coordinators < 0:
+            raise InvalidConfigurationError(f"coordinators={self.coordinators}: use 0 or more")
 
 
 class Stack:
-    """Owns every process of the suite; an async context manager that returns when all are ready."""
+    """Owns every process of the suite; an async context manager that returns when all are ready.
+
+    `supervisor` names them postgres, s3, metadata, storage, manager, coordinator, coordinator-2 ... and broker-1 ...
+    """
 
     def __init__(self, settings: StackSettings) -> None:
         settings.data_dir.mkdir(parents=True, exist_ok=True)
         self.settings = settings
         self._root = settings.data_dir.resolve()
         self._ports = _ports(settings)
+        self._added_properties: dict[int, Mapping[str, str]] = {}
+        self._brokers = set(range(1, settings.brokers + 1))
         self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
         self.kafka = self._kafka_cluster()
-        if self.credentials:
-            self.credentials.write_client_files(self.bootstrap)
+        self._write_client_files()
+        if self.credentials and self.runs("coordinator"):
+            self.credentials.admit_coordinator()
         self.supervisor = Supervisor(self._specs(), data_dir=self._root)
 
     async def __aenter__(self) -> Self:
@@ -120,7 +146,7 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, s3, postgres, broker, broker-internal or broker-log (with its number from 0)."""
+        """`host:port` of a part: storage, metadata, manager, s3, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
     @property
@@ -128,11 +154,69 @@ class Stack:
         """`bootstrap.servers` for Kafka clients: of the broker nodes, or of Apache Kafka when there are none."""
         if self.kafka is not None and not self.settings.brokers:
             return self.kafka.bootstrap
-        return ",".join(self.address("broker", number) for number in range(self.settings.brokers))
+        return ",".join(self.address("broker", each - 1) for each in self.brokers)
+
+    @property
+    def brokers(self) -> list[int]:
+        """The N of each process `broker-N`, running or not. It is the `node.id` unless the broker is stateless."""
+        return sorted(self._brokers)
+
+    @property
+    def coordinators(self) -> list[str]:
+        """The names of the coordinators' processes, running or not."""
+        return [_name("coordinator", each) for each in range(len(self._ports["coordinator"]))]
 
     def log_dir(self, broker_id: int) -> Path:
-        """The log directory of a broker."""
-        return self._root / f"broker-{broker_id}"
+        """The log directory of the process `broker-N`."""
+        # A stateless broker wipes its directory, so it never gets that of an earlier run's broker.
+        kind = "scratch" if self._is_stateless(broker_id) else "broker"
+        return self._root / f"{kind}-{broker_id}"
+
+    async def add_broker(self, properties: Mapping[str, str] | None = None) -> int:
+        """Starts one more broker, at a new address, and returns its N once it is ready.
+
+        `properties` override those of the settings. Calls may run concurrently.
+
+        Raises:
+            PreconditionError: the stack is not running, or has no manager.
+            ProcessFailedError: the broker did not become ready.
+        """
+        if not self.runs("manager"):
+            raise PreconditionError("a stack without brokers has no manager; start with brokers=1")
+        number = len(self._ports["broker"])
+        self._hold_broker_ports(number)
+        self._added_properties[number + 1] = dict(properties or {})
+        await self._start_added_broker(number)
+        self._brokers.add(number + 1)
+        self._write_client_files()
+        return number + 1
+
+    async def remove_broker(self, broker_id: int, *, kill: bool = False) -> None:
+        """Stops `broker-N` for good, with SIGKILL if `kill`, and deletes its `log_dir`. No replica is moved away first."""
+        await self._discard(self._broker(broker_id), broker_id, kill=kill)
+        await self.supervisor.remove(f"broker-{broker_id}")
+        self._brokers.remove(broker_id)
+        self._write_client_files()
+
+    async def replace_brokers(self, *broker_ids: int, kill: bool = False) -> None:
+        """Stops these brokers, with SIGKILL if `kill`, and deletes each `log_dir`. Then empty ones start at their addresses."""
+        children = {each: self._broker(each) for each in broker_ids}
+        await asyncio.gather(*(self._discard(c, each, kill=kill) for each, c in children.items()))
+        await asyncio.gather(*(child.start() for child in children.values()))
+
+    async def active_coordinator(self) -> str | None:
+        """The name of the coordinator that has the lease, which a killed one keeps until it expires.
+
+        None also before the first coordinated topic exists.
+        """
+        settings = self.credentials.grpc_client(Role.VIEWER) if self.credentials else None
+        async with connect(self.address("metadata"), settings=settings) as channel:
+            shards = (await GrpcJournalStore(channel).describe()).shards
+        owners = {each.address for each in shards if each.owner}
+        for name in self.coordinators:
+            if self.supervisor.child(name).spec.env["AQUIFER_COORDINATOR_ADVERTISED"] in owners:
+                return name
+        return None
 
     def wal_keys(self) -> list[str]:
         """The keys under the bucket's WAL prefix. Blocks."""
@@ -149,6 +233,36 @@ class Stack:
             metadata=self.address("metadata"),
             otlp_endpoint=self.settings.otlp_endpoint,
         )
+
+    def _broker(self, broker_id: int) -> ChildProcess:
+        if broker_id not in self._brokers:
+            raise PreconditionError(f"the stack has no broker {broker_id}; it has {self.brokers}")
+        return self.supervisor.child(f"broker-{broker_id}")
+
+    def _is_stateless(self, broker_id: int) -> bool:
+        properties = {**self.settings.broker, **self._added_properties.get(broker_id, {})}
+        return is_true(properties, "broker.stateless")
+
+    def _hold_broker_ports(self, number: int) -> None:
+        """Holds all of them or none, so that the lists of ports stay aligned."""
+        held = {
+            name: _held(self.settings, name, 1, after=number)
+            for name in filter(self.runs, _BROKER_LISTENERS)
+        }
+        for name, ports in held.items():
+            self._ports[name] += ports
+
+    async def _start_added_broker(self, number: int) -> None:
+        await self.supervisor.add(self._broker_spec(number))
+
+    async def _discard(self, broker: ChildProcess, broker_id: int, *, kill: bool) -> None:
+        await (broker.kill() if kill else broker.stop())
+        if self.log_dir(broker_id).exists():
+            await asyncio.to_thread(shutil.rmtree, self.log_dir(broker_id))
+
+    def _write_client_files(self) -> None:
+        if self.credentials:
+            self.credentials.write_client_files(self.bootstrap)
 
     def _postgres_server(self) -> EmbeddedPostgres | None:
         if not self.runs("postgres"):
@@ -187,6 +301,10 @@ class Stack:
         if self.settings.brokers:
             needs = ("metadata", "storage")
             specs.append(self._service_spec("manager", needs, self._manager_environment()))
+            specs += [
+                self._service_spec("coordinator", needs, self._coordinator_environment(each), each)
+                for each in range(self.settings.coordinators)
+            ]
             specs += [self._broker_spec(number) for number in range(self.settings.brokers)]
         if self.kafka is not None:
             specs += self.kafka.specs(depends_on=("metadata", "storage"))
@@ -214,7 +332,7 @@ class Stack:
         if self.settings.otlp_endpoint:
             own[f"{prefix}TELEMETRY__OTLP_ENDPOINT"] = self.settings.otlp_endpoint
         return ProcessSpec(
-            name=name,
+            name=_name(name, number),
             argv=(sys.executable, "-m", f"aquifer_{name}"),
             env={**own, **environment},
             cwd=self._root,
@@ -258,17 +376,29 @@ class Stack:
             **self.settings.manager,
         }
 
+    def _coordinator_environment(self, number: int) -> dict[str, str]:
+        return {
+            "AQUIFER_COORDINATOR_METADATA__ENDPOINTS": self.address("metadata"),
+            "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": self.address("storage"),
+            "AQUIFER_COORDINATOR_ADVERTISED": self._coordinator_address(number),
+            **self.settings.coordinator,
+        }
+
+    def _coordinator_address(self, number: int) -> str:
+        """Where brokers reach it."""
+        return self.address("coordinator", number)
+
     def _broker_spec(self, number: int) -> ProcessSpec:
         broker_id = number + 1
         properties = self._root / f"broker-{broker_id}.properties"
-        values = self._broker_properties(number)
+        values = {**self._broker_properties(number), **self._added_properties.get(broker_id, {})}
         properties.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
         tls = (
             ssl.create_default_context(cafile=self.credentials.ca_file)
             if self.credentials
             else None
         )
-        listeners = filter(self.runs, ("broker", "broker-log", "broker-internal"))
+        listeners = filter(self.runs, _BROKER_LISTENERS)
         return ProcessSpec(
             name=f"broker-{broker_id}",
             argv=(sys.executable, "-m", "aquifer_broker", str(properties)),
@@ -300,6 +430,8 @@ class Stack:
             "aquifer.manager.endpoints": self.address("manager"),
             "aquifer.broker.log.service.listener": self.address("broker-log", number),
         }
+        if self._is_stateless(broker_id):
+            del properties["node.id"]
         if self.settings.otlp_endpoint:
             properties["aquifer.telemetry.endpoint"] = self.settings.otlp_endpoint
         if self.credentials:
@@ -316,12 +448,21 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "storage": 1,
         "metadata": 1,
         "manager": min(1, settings.brokers),
+        "coordinator": settings.coordinators if settings.brokers else 0,
         "broker-log": settings.brokers,
         "s3": _S3_PORT_COUNTS[settings.backends.store],
         "postgres": int(settings.backends.database is Database.EMBEDDED),
         "broker-internal": settings.brokers if settings.secure else 0,
         "broker": settings.brokers,
     }
+    return {name: _held(settings, name, count) for name, count in counts.items()}
+
+
+def _held(settings: StackSettings, name: str, count: int, *, after: int = 0) -> list[LoopbackPort]:
     if settings.stable_ports:
-        return {name: fixed_ports(_FIRST_PORTS[name], count) for name, count in counts.items()}
-    return {name: hold_ports(count) for name, count in counts.items()}
+        return fixed_ports(_FIRST_PORTS[name] + after, count)
+    return hold_ports(count)
+
+
+def _name(service: str, number: int) -> str:
+    return f"{service}-{number + 1}" if number else service

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Self
 
 import structlog
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 
 from aquifer_standalone.ports import release_all
 from aquifer_standalone.process import ChildProcess, ProcessStatus
@@ -32,9 +32,7 @@ class Supervisor:
         self.data_dir = data_dir
         self._children: dict[str, ChildProcess] = {}
         for spec in specs:
-            if spec.name in self._children:
-                raise InvalidConfigurationError(f"two processes are named {spec.name}")
-            self._children[spec.name] = ChildProcess(spec, log_dir=data_dir / "logs")
+            self._children[spec.name] = self._new_child(spec)
         self._dependencies = _dependencies(self._children)
         self._lock_handle: int | None = None
 
@@ -65,16 +63,44 @@ class Supervisor:
 
     async def stop(self) -> None:
         """Stop everything, dependents before what they depend on; idempotent."""
-        dependents = {
-            name: {other for other, needs in self._dependencies.items() if name in needs}
-            for name in self._children
-        }
+        children = self._children
+        dependents = {name: self._dependents(name) for name in children}
         try:
-            await _in_order(dependents, lambda name: self._children[name].stop())
+            await _in_order(dependents, lambda name: children[name].stop())
         finally:
-            for child in self._children.values():
+            for child in children.values():
                 release_all(child.spec.ports)
             self._unlock()
+
+    async def add(self, spec: ProcessSpec) -> None:
+        """Start one more process and return once it is ready; on failure it is not kept.
+
+        Raises:
+            PreconditionError: the supervisor is not started.
+            InvalidConfigurationError: its name is taken, or it depends on an unknown process.
+            ProcessFailedError: it did not become ready.
+        """
+        if self._lock_handle is None:
+            raise PreconditionError(f"start the other processes before adding {spec.name}")
+        self._set_children(self._children | {spec.name: self._new_child(spec)})
+        try:
+            await self._children[spec.name].start()
+        except BaseException:
+            await self.remove(spec.name)
+            raise
+
+    async def remove(self, name: str) -> None:
+        """Stop a process and forget it; its log stays.
+
+        Raises:
+            PreconditionError: another process depends on it.
+        """
+        if dependents := self._dependents(name):
+            raise PreconditionError(f"remove {', '.join(sorted(dependents))} before {name}")
+        child = self._children[name]
+        await child.stop()
+        release_all(child.spec.ports)
+        self._set_children({key: each for key, each in self._children.items() if key != name})
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -87,6 +113,17 @@ class Supervisor:
         traceback: TracebackType | None,
     ) -> None:
         await self.stop()
+
+    def _new_child(self, spec: ProcessSpec) -> ChildProcess:
+        if spec.name in self._children:
+            raise InvalidConfigurationError(f"two processes are named {spec.name}")
+        return ChildProcess(spec, log_dir=self.data_dir / "logs")
+
+    def _set_children(self, children: dict[str, ChildProcess]) -> None:
+        self._dependencies, self._children = _dependencies(children), children
+
+    def _dependents(self, name: str) -> set[str]:
+        return {other for other, needs in self._dependencies.items() if name in needs}
 
     def _lock(self) -> None:
         if self._lock_handle is not None:

@@ -61,6 +61,7 @@ async def run_demo(
             settings = StackSettings(
                 data_dir=folder,
                 brokers=_BROKERS,
+                coordinators=0,
                 backends=Backends(store=store),
                 metadata_topic=metadata_topic,
                 otlp_endpoint=collector.endpoint,

@@ -13,16 +13,21 @@ from typing import Final
 from aquifer_broker.security.users import read_users
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import format_properties
-from aquifer_rpc.auth.identities import Role, token_digest
+from aquifer_rpc.auth.identities import Identities, Role, token_digest
 from aquifer_rpc.auth.tokens import read_lines
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-from aquifer_standalone.kept_text import kept_text, write_private
+from aquifer_standalone.kept_text import kept_text, replace_private, write_private
 from aquifer_standalone.security import certificates
 
 _FOLDER: Final = "security"
-_SERVERS: Final = ("storage", "metadata", "manager", "broker")
-_PROCESS_ROLES: Final = {"broker": Role.BROKER, "manager": Role.MANAGER, "storage": Role.MANAGER}
+_SERVERS: Final = ("storage", "metadata", "manager", "coordinator", "broker")
+_PROCESS_ROLES: Final = {
+    "broker": Role.BROKER,
+    "coordinator": Role.COORDINATOR,
+    "manager": Role.MANAGER,
+    "storage": Role.MANAGER,
+}
 _ADMIN: Final = "admin"
 _SASL: Final = {"security.protocol": "SASL_SSL", "sasl.mechanism": "SCRAM-SHA-512"}
 
@@ -45,6 +50,18 @@ class Credentials:
         self.java_client_file = self.folder / "client.properties"
         self.librdkafka_file = self.folder / "librdkafka.properties"
         self.plugin_file = self.folder / "plugin.properties"
+
+    def admit_coordinator(self) -> None:
+        """Adds the coordinator to an identities file from before that role.
+
+        It is added once, with its certificate, so lines that are removed later stay removed.
+        """
+        if (self.folder / "coordinator.pem").exists():
+            return
+        if Identities.read(self.identities_file).by_certificate(["coordinator"]) is None:
+            lines = [kept_text(self.identities_file, str), *self._lines_of(Role.COORDINATOR)]
+            replace_private(self.identities_file, "\n".join(lines) + "\n")
+        self.pem_file("coordinator")
 
     def pem_file(self, name: str) -> Path:
         """The key and certificate with this common name."""
@@ -117,13 +134,16 @@ class Credentials:
         write_private(self.librdkafka_file, "".join(lines))
 
     def service_environment(self, name: str) -> dict[str, str]:
-        """Variables of storage, metadata or manager."""
+        """Variables of storage, metadata, manager or coordinator."""
         ca, pem = str(self.ca_file), str(self.pem_file(name))
         pair = {"CERTIFICATE_FILE": pem, "KEY_FILE": pem}
         own = _prefixed("GRPC__TLS__", pair | {"CLIENT_CA_FILE": ca})
         own["GRPC__AUTH__IDENTITIES_FILE"] = str(self.identities_file)
         if name == "storage":
             own |= _prefixed("METADATA__CLIENT__TLS__", pair | {"CA_FILE": ca})
+        elif name == "coordinator":
+            for service in ("METADATA", "STORAGE"):
+                own |= _prefixed(f"{service}__CLIENT__TLS__", pair | {"CA_FILE": ca})
         elif name == "manager":
             own |= _prefixed("BROKER_CLIENT__TLS__", pair | {"CA_FILE": ca})
             own["STORAGE__PROPERTIES"] = own["METADATA__PROPERTIES"] = json.dumps(self._tls(name))
@@ -160,11 +180,15 @@ class Credentials:
 
     def _identities(self) -> str:
         lines = ["# NAME ROLE CREDENTIAL; changes apply without a restart. See docs/security.md."]
-        lines += [f"{name} {role} cert:{name}" for name, role in _PROCESS_ROLES.items()]
-        for role in Role:
-            digest = token_digest("".join(read_lines(self.token_file(role)).values()))
-            lines.append(f"{role}-token {role} sha256:{digest}")
-        return "\n".join(lines)
+        return "\n".join(lines + [line for role in Role for line in self._lines_of(role)])
+
+    def _lines_of(self, role: Role) -> list[str]:
+        digest = token_digest("".join(read_lines(self.token_file(role)).values()))
+        processes = [name for name, own in _PROCESS_ROLES.items() if own is role]
+        return [
+            *(f"{name} {role} cert:{name}" for name in processes),
+            f"{role}-token {role} sha256:{digest}",
+        ]
 
     def _file(self, name: str, make: Callable[[], str]) -> Path:
         file = self.folder / name

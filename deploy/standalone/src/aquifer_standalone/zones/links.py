@@ -61,12 +61,16 @@ class MeteredLink:
 
 
 class StoreLink(MeteredLink):
-    """Delays each S3 request, and counts those for WAL files by HTTP method. Clear `flowing` to stall them."""
+    """Delays each S3 request, and counts those for WAL files by HTTP method and the PUTs of the journal's mirror.
+
+    Clear `flowing` to stall them.
+    """
 
     def __init__(self, target_port: int, delay_s: float) -> None:
         super().__init__(target_port)
         self._delay_s = delay_s
         self.wal_requests: Counter[str] = Counter()
+        self.mirror_puts = 0
         self.flowing = asyncio.Event()
         self.flowing.set()
 
@@ -76,5 +80,7 @@ class StoreLink(MeteredLink):
         if request := _OBJECT_REQUEST.match(chunk):
             if request[2].startswith(b"wal/"):
                 self.wal_requests[request[1].decode()] += 1
+            elif request[1] == b"PUT" and request[2].startswith(b"_aquifer/journal/"):
+                self.mirror_puts += 1
             await self.flowing.wait()
             await asyncio.sleep(self._delay_s)

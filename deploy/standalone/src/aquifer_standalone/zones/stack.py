@@ -20,7 +20,10 @@ def zone_client(number: int) -> dict[str, str]:
 
 
 class ZonedStack(Stack):
-    """Each list of links has one entry per zone, or none if that traffic is not metered."""
+    """`settings.brokers` is the number of zones, which added brokers join in turn. Coordinators use the first zone's storage.
+
+    A list of links has one entry per storage replica, coordinator or broker, or none if that traffic is not metered.
+    """
 
     def __init__(
         self, settings: StackSettings, *, meter_brokers: bool = False, meter_clients: bool = False
@@ -28,15 +31,24 @@ class ZonedStack(Stack):
         self._meter_brokers = meter_brokers
         self._meter_clients = meter_clients
         self._running = AsyncExitStack()
+        self._links = AsyncExitStack()
         self.store_links: list[StoreLink] = []
         self.broker_links: list[MeteredLink] = []
         self.client_links: list[MeteredLink] = []
+        self.coordinator_links: list[MeteredLink] = []
         super().__init__(settings)
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as running:
-            for link in (*self.store_links, *self.broker_links, *self.client_links):
-                await running.enter_async_context(link)
+            await running.enter_async_context(self._links)
+            for links in (
+                self.store_links,
+                self.broker_links,
+                self.client_links,
+                self.coordinator_links,
+            ):
+                for link in links:
+                    await self._links.enter_async_context(link)
             await running.enter_async_context(self.supervisor)
             self._running = running.pop_all()
         return self
@@ -45,30 +57,53 @@ class ZonedStack(Stack):
         await self._running.aclose()
 
     def traffic(self) -> Counter[str]:
-        """Totals so far: bytes between `brokers`, bytes of `clients` outside the first zone's broker, and WAL requests by method."""
+        """Totals so far.
+
+        In bytes: between `brokers`, of `clients` with brokers outside the first zone, and of all brokers with the `coordinator`.
+        In store requests: those for WAL files by method, and PUTs of the journal's `mirror`.
+        """
+        zones = self.settings.brokers
         totals = Counter(
             brokers=sum(link.size_bytes for link in self.broker_links),
-            clients=sum(link.size_bytes for link in self.client_links[1:]),
+            clients=sum(link.size_bytes for n, link in enumerate(self.client_links) if n % zones),
+            coordinator=sum(link.size_bytes for link in self.coordinator_links),
+            mirror=sum(link.mirror_puts for link in self.store_links),
         )
         return sum((link.wal_requests for link in self.store_links), totals)
 
     def _specs(self) -> list[ProcessSpec]:
         zones = range(self.settings.brokers)
         self._ports["storage"] += hold_ports(len(zones) - 1)
-        self._ports["replication"] = hold_ports(len(zones))
+        self._ports["replication"] = []
         self.store_links = [StoreLink(self._ports["s3"][0].number, STORE_DELAY_S) for _ in zones]
         if self._meter_brokers:
-            self.broker_links = [MeteredLink(port.number) for port in self._ports["replication"]]
-        if self._meter_clients:
-            self.client_links = [MeteredLink(port.number) for port in self._ports["broker"]]
+            self.coordinator_links = [MeteredLink(p.number) for p in self._ports["coordinator"]]
+        for number in zones:
+            self._link_broker(number)
         others = [spec for spec in super()._specs() if spec.name != "storage"]
         return [*others, *map(self._storage_spec, zones)]
+
+    def _link_broker(self, number: int) -> None:
+        self._ports["replication"] += hold_ports(1)
+        if self._meter_brokers:
+            self.broker_links.append(MeteredLink(self._ports["replication"][number].number))
+        if self._meter_clients:
+            self.client_links.append(MeteredLink(self._ports["broker"][number].number))
+
+    async def _start_added_broker(self, number: int) -> None:
+        self._link_broker(number)
+        for links in filter(None, (self.broker_links, self.client_links)):
+            await self._links.enter_async_context(links[number])
+        await super()._start_added_broker(number)
+
+    def _coordinator_address(self, number: int) -> str:
+        links = self.coordinator_links
+        return links[number].address if links else super()._coordinator_address(number)
 
     def _storage_spec(self, number: int) -> ProcessSpec:
         environment = self._storage_environment()
         environment["AQUIFER_STORAGE_S3__ENDPOINT"] = self.store_links[number].address
-        spec = self._service_spec("storage", ("s3",), environment, number)
-        return replace(spec, name=f"storage-{number + 1}") if number else spec
+        return self._service_spec("storage", ("s3",), environment, number)
 
     def _broker_spec(self, number: int) -> ProcessSpec:
         spec = super()._broker_spec(number)
@@ -77,10 +112,11 @@ class ZonedStack(Stack):
     def _broker_properties(self, number: int) -> dict[str, str]:
         clients, brokers = self.address("broker", number), self.address("replication", number)
         listeners = "PLAINTEXT://{},REPLICATION://{}".format
+        zone = number % self.settings.brokers
         return super()._broker_properties(number) | {
-            "broker.rack": _zone(number),
+            "broker.rack": _zone(zone),
             "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
-            "remote.log.storage.endpoints": self.address("storage", number),
+            "remote.log.storage.endpoints": self.address("storage", zone),
             "listeners": listeners(clients, brokers),
             "advertised.listeners": listeners(
                 self.client_links[number].address if self.client_links else clients,

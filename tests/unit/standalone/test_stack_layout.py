@@ -1,0 +1,66 @@
+"""The processes and settings of stacks that are built but never started."""
+
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+from aquifer_broker.config.properties import load_properties
+from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+from aquifer_standalone.backends import Backends, Database, Store
+from aquifer_standalone.ports import release_all
+from aquifer_standalone.run import describe
+from aquifer_standalone.stack import STATELESS, Stack, StackSettings
+
+
+@pytest.fixture
+def build(tmp_path):
+    backends = Backends(store=Store.EXISTING, database=Database.EXISTING)
+    with ExitStack() as cleanup:
+
+        def built(**changes):
+            settings = StackSettings(data_dir=tmp_path, brokers=1, backends=backends)
+            stack = Stack(replace(settings, **changes))
+            for each in stack.supervisor.status():
+                cleanup.callback(release_all, stack.supervisor.child(each.name).spec.ports)
+            return stack
+
+        yield built
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, ["coordinator"]),
+        ({"coordinators": 2}, ["coordinator", "coordinator-2"]),
+        ({"coordinators": 0}, []),
+        ({"brokers": 0}, []),
+    ],
+)
+def test_one_coordinator_serves_the_brokers_by_default(build, changes, expected):
+    stack = build(**changes)
+    names = [each.name for each in stack.supervisor.status()]
+    assert [name for name in names if "coordinator" in name] == stack.coordinators == expected
+    assert ("coordinator" in describe(stack)) == bool(expected)
+
+
+def test_a_negative_count_is_refused(build):
+    with pytest.raises(InvalidConfigurationError, match="coordinators=-1: use 0 or more"):
+        build(coordinators=-1)
+
+
+def test_a_stateless_broker_has_no_id_and_spares_the_disk_of_an_earlier_run(build, tmp_path):
+    disk = build().log_dir(1)
+    scratch = build(broker=STATELESS).log_dir(1)
+    properties = load_properties(tmp_path / "broker-1.properties")
+    assert "node.id" not in properties
+    assert properties["log.dirs"] == str(scratch) != str(disk)
+
+
+async def test_a_change_of_brokers_that_cannot_work_changes_nothing(build):
+    with pytest.raises(PreconditionError, match="has no manager"):
+        await build(brokers=0).add_broker()
+    stack = build()
+    stack.log_dir(1).mkdir()
+    with pytest.raises(PreconditionError, match=r"no broker 2; it has \[1\]"):
+        await stack.replace_brokers(1, 2)
+    assert stack.log_dir(1).exists()
