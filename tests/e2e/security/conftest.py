@@ -13,6 +13,7 @@ def secure_suite(tmp_path_factory):
     settings = quick_settings(
         tmp_path_factory.mktemp("secure"),
         brokers=2,
+        coordinators=1,
         metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "4000"},
         manager={"AQUIFER_MANAGER_WAL_INTERVAL_MS": "500"},
         # The audit log must not depend on the level.

@@ -13,12 +13,17 @@ from aquifer_standalone.kafka.tools import KafkaTools
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import BUCKET
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.apache_kafka.cluster import kafka_stack_settings
+from fixtures.clients.kafka_traffic import Puller
 from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
 from fixtures.polling import eventually
 from fixtures.supervised import running
 
 pytestmark = [pytest.mark.xdist_group("security"), pytest.mark.timeout(600)]
+
+COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
 
 def printed(stack, program):
@@ -39,7 +44,7 @@ async def assert_logs_are_clean(suite):
     """No process was refused a call, and no secret is in a log or a trace."""
     stack, credentials = suite.stack, suite.stack.credentials
     logs = "".join(map(suite.log_text, suite.pids()))
-    assert not re.findall(r".*principal (?:broker|manager|storage) has role.*", logs)
+    assert not re.findall(r".*principal (?:broker|coordinator|manager|storage) has role.*", logs)
     settings = credentials.grpc_client("broker")
     async with ClusterMetadataClient.connect(
         stack.address("metadata"), settings=settings
@@ -53,17 +58,18 @@ async def assert_logs_are_clean(suite):
     assert not [line for line in lines if any(secret in line for secret in secrets)][:3]
 
 
-async def test_classic_and_diskless_topics(secure_suite):
+async def test_each_kind_of_topic(secure_suite):
     stack = secure_suite.stack
     lines = stack.credentials.librdkafka_file.read_text().splitlines()
     security = dict(line.split("=", 1) for line in lines)
     bootstrap, store = security.pop("bootstrap.servers"), stack.s3.target.client(timeout_s=60)
-    shared = {"replicas": 2, "security": security, "data_dir": stack.settings.data_dir}
+    shared = {"security": security, "data_dir": stack.settings.data_dir}
     async with asyncio.TaskGroup() as jobs:
-        for topic, config in {
-            "main-classic": {},
-            "main-diskless": {"diskless.enable": "true"},
-        }.items():
+        for topic, replicas, config in (
+            ("main-classic", 2, {}),
+            ("main-diskless", 2, {"diskless.enable": "true"}),
+            ("main-coordinated", 1, COORDINATED),
+        ):
             jobs.create_task(
                 run_main_job(
                     bootstrap,
@@ -71,6 +77,7 @@ async def test_classic_and_diskless_topics(secure_suite):
                     store,
                     BUCKET,
                     topic=topic,
+                    replicas=replicas,
                     config=config,
                     **shared,
                 )
@@ -78,6 +85,32 @@ async def test_classic_and_diskless_topics(secure_suite):
     for event in ("DeleteLogSegmentData.*main-classic", "DeleteWalFiles"):
         pattern = re.compile(f'"principal": "manager".*{event}')
         await eventually(lambda p=pattern: p.search(secure_suite.log_text("storage")), 180, 0.5)
+    await assert_logs_are_clean(secure_suite)
+
+
+async def test_a_transaction_is_traced_through_the_coordinator(secure_suite):
+    stack = secure_suite.stack
+    client = {"bootstrap.servers": stack.bootstrap, **stack.credentials.librdkafka()}
+    admin = AdminClient(client)
+    await asyncio.wrap_future(admin.create_topics([NewTopic("txn", 1, config=COORDINATED)])["txn"])
+
+    def transact():
+        producer = Producer(client | {"transactional.id": "coordinated"})
+        producer.init_transactions(120)
+        producer.begin_transaction()
+        producer.produce("txn", b"committed")
+        producer.commit_transaction(120)
+        with Puller(stack.bootstrap, "txn", **stack.credentials.librdkafka()) as puller:
+            return [each.value for each in puller.pull(1)]
+
+    assert await asyncio.to_thread(transact) == [b"committed"]
+    for caller, called in (
+        ("aquifer-broker", "aquifer-coordinator"),
+        ("aquifer-coordinator", "aquifer-metadata"),
+        ("aquifer-coordinator", "aquifer-storage"),
+    ):
+        await secure_suite.wait_for_trace(lambda trace, e=(caller, called): e in trace.edges())
+    await asyncio.wrap_future(admin.delete_topics(["txn"])["txn"])
     await assert_logs_are_clean(secure_suite)
 
 

@@ -23,7 +23,13 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 pytestmark = pytest.mark.xdist_group("security")
 
-PORTS = {"storage": "storage", "metadata": "metadata", "manager": "manager", "broker": "broker-log"}
+PORTS = {
+    "storage": "storage",
+    "metadata": "metadata",
+    "manager": "manager",
+    "coordinator": "coordinator",
+    "broker": "broker-log",
+}
 MODULES = [
     importlib.import_module(
         ".".join(file.relative_to(ROOT / "protos").with_suffix("").parts) + "_pb2"
@@ -79,6 +85,12 @@ def test_a_viewer_changes_nothing_and_receives_no_stored_bytes():
             assert set(bytes_fields(method.output_type)) <= harmless, name
 
 
+def test_a_coordinator_reaches_only_its_journal_and_transaction_states():
+    allowed = [name for name in METHODS if Role.COORDINATOR in RULES[name].roles]
+    others = [name for name in allowed if not re.match(r"/grpc\.|.*\.Journal", name)]
+    assert others == ["/aquifer.metadata.v1.TransactionService/GetTransaction"]
+
+
 def test_deletions_and_operator_only_calls_are_audited():
     for name, rule in RULES.items():
         if re.search("Delete|Remove|Release", name) or rule.roles == {Role.OPERATOR}:
@@ -119,7 +131,7 @@ async def test_no_port_serves_a_caller_without_a_certificate(secure_stack, port)
             assert await call.code() is StatusCode.UNAVAILABLE
 
 
-@pytest.mark.parametrize("role", Role)
+@pytest.mark.parametrize("role", [each for each in Role if each is not Role.COORDINATOR])
 async def test_only_brokers_read_incarnations(secure_stack, role):
     settings = secure_stack.credentials.grpc_client(role)
     async with connect(secure_stack.address("metadata"), settings=settings) as channel:

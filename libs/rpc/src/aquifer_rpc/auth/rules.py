@@ -40,16 +40,18 @@ _COORDINATOR: Final = frozenset({Role.COORDINATOR})
 _MANAGER: Final = frozenset({Role.MANAGER})
 _OPERATOR: Final = frozenset({Role.OPERATOR})
 _VIEWER: Final = frozenset({Role.VIEWER})
-_ANY: Final = frozenset(Role)
+_ALL: Final = frozenset(Role)
+_ANY: Final = _ALL - _COORDINATOR
+"""The roles that may inspect the cluster. A coordinator needs little beyond its journal, so rules name it."""
 
 _SERVICES: Final = {
     "grpc.health.v1.Health": {
-        "Check": Rule(_ANY, public=True),
-        "List": Rule(_ANY),
-        "Watch": Rule(_ANY),
+        "Check": Rule(_ALL, public=True),
+        "List": Rule(_ALL),
+        "Watch": Rule(_ALL),
     },
     "grpc.reflection.v1alpha.ServerReflection": {
-        "ServerReflectionInfo": Rule(_ANY),
+        "ServerReflectionInfo": Rule(_ALL),
     },
     "aquifer.storage.v1.RemoteStorageService": {
         "CopyLogSegmentData": Rule(_BROKER),
@@ -118,8 +120,8 @@ _SERVICES: Final = {
     "aquifer.storage.v1.JournalMirrorService": {
         "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
         "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR | _VIEWER),
-        "GetMirrorObject": Rule(_OPERATOR),
-        "ListWalBatches": Rule(_OPERATOR),
+        "GetMirrorObject": Rule(_OPERATOR, audited=True),
+        "ListWalBatches": Rule(_OPERATOR, audited=True),
         "DeleteMirrorObjects": Rule(_MANAGER, audited=True),
     },
     "aquifer.coordinator.v1.BatchCoordinatorService": {
@@ -129,10 +131,10 @@ _SERVICES: Final = {
         "SyncLogs": Rule(_BROKER),
     },
     "aquifer.metadata.v1.JournalService": {
-        "DescribeShards": Rule(_ANY),
+        "DescribeShards": Rule(_ALL),
         "DescribeEpochUse": Rule(_ANY),
         "ClaimShards": Rule(_COORDINATOR),
-        "ReleaseShard": Rule(_COORDINATOR),
+        "ReleaseShard": Rule(_COORDINATOR, audited=True),
         "AppendRound": Rule(_COORDINATOR),
         "SyncJournalHead": Rule(_COORDINATOR),
         "RequireRound": Rule(_COORDINATOR),
