@@ -21,4 +21,5 @@ def test_digests_match_and_the_wal_empties(tmp_path, name):
         command += ["--input=[my] input", "--megabytes=1"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    assert "coordinated, read from the new brokers" in done.stdout
     assert "all digests match and the WAL is empty" in done.stdout

@@ -14,7 +14,9 @@ from aquifer_standalone.zones.links import StoreLink
 def test_costs_scale_to_a_tebibyte():
     measured = Measurement(
         produced=Outcome(digests={0: PartitionDigest(size_bytes=2**30)}, seconds=1),
-        traffic=Counter(brokers=2**31, clients=2**30, PUT=1000, GET=2000),
+        traffic=Counter(
+            brokers=2**30, clients=2**30, coordinator=2**30, PUT=900, mirror=100, GET=2000
+        ),
         latencies_s=[],
     )
     assert measured.network_usd_per_tib == pytest.approx(61.44)

@@ -15,6 +15,7 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.channel import connect
 
@@ -218,10 +219,11 @@ class Stack:
                 return name
         return None
 
-    def wal_keys(self) -> list[str]:
-        """The keys under the bucket's WAL prefix. Blocks."""
+    def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
+        """The keys under the bucket's WAL prefix: all, or only those of coordinated or of leader-based topics. Blocks."""
         listing = self.s3.target.client(timeout_s=120).list_objects(BUCKET, "wal/", recursive=True)
-        return [str(each.object_name) for each in listing]
+        keys, namespace_end = (str(each.object_name) for each in listing), f"{wal_namespace('')}/"
+        return [key for key in keys if coordinated in (None, namespace_end in key)]
 
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:
         """The settings of a Kafka cluster with the addresses of this stack's services."""

@@ -17,8 +17,9 @@ _USD_PER_1000_GETS: Final = 0.0004
 ASSUMPTIONS: Final = (
     f"Assumed prices: ${_USD_PER_CROSS_ZONE_GIB} per GiB across zones, ${_USD_PER_1000_PUTS} per 1,000"
     f" PUTs, ${_USD_PER_1000_GETS} per 1,000 GETs. Costs are scaled from this run; at a lower produce"
-    " rate, requests cost more per TiB. Machines, disks, stored bytes, tiering and traffic to the"
-    " metadata and manager services are not included."
+    " rate, requests cost more per TiB. All traffic of brokers with the coordinator counts as"
+    " cross-zone. Machines, disks, stored bytes, tiering and traffic to the metadata and manager services"
+    " are not included."
 )
 
 
@@ -33,13 +34,16 @@ class Measurement:
     @property
     def network_usd_per_tib(self) -> float:
         """Cost of cross-zone traffic."""
-        gib = (self.traffic["brokers"] + self.traffic["clients"]) / 2**30
+        gib = sum(self.traffic[each] for each in ("brokers", "clients", "coordinator")) / 2**30
         return self._per_tib(gib * _USD_PER_CROSS_ZONE_GIB)
 
     @property
     def requests_usd_per_tib(self) -> float:
-        """Cost of requests for WAL files."""
-        puts, gets = self.traffic["PUT"] / 1000, self.traffic["GET"] / 1000
+        """Cost of requests for WAL files and for the journal's mirror."""
+        puts, gets = (
+            (self.traffic["PUT"] + self.traffic["mirror"]) / 1000,
+            self.traffic["GET"] / 1000,
+        )
         return self._per_tib(puts * _USD_PER_1000_PUTS + gets * _USD_PER_1000_GETS)
 
     def _per_tib(self, usd: float) -> float:
@@ -51,7 +55,9 @@ _ROWS: Final[Mapping[str, Callable[[Measurement], str]]] = {
     "produce rate": lambda m: f"{m.produced.mb_per_s:,.1f} MB/s",
     "cross-zone bytes, between brokers": lambda m: f"{m.traffic['brokers'] / 1e6:,.2f} MB",
     "cross-zone bytes, clients": lambda m: f"{m.traffic['clients'] / 1e6:,.2f} MB",
+    "cross-zone bytes, coordinator": lambda m: f"{m.traffic['coordinator'] / 1e6:,.2f} MB",
     "store PUTs before tiering": lambda m: f"{m.traffic['PUT']:,}",
+    "store PUTs of the journal": lambda m: f"{m.traffic['mirror']:,}",
     "store GETs before tiering": lambda m: f"{m.traffic['GET']:,}",
     "latency at light load, median": lambda m: f"{statistics.median(m.latencies_s) * 1000:,.0f} ms",
     "latency at light load, maximum": lambda m: f"{max(m.latencies_s) * 1000:,.0f} ms",

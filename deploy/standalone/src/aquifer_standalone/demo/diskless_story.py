@@ -1,7 +1,9 @@
-"""`aquifer-standalone demo-diskless`: the same records as a classic and as a diskless topic, in three zones."""
+"""`aquifer-standalone demo-diskless`: the same records as a classic, a leader-based and a coordinated topic, in three zones."""
 
 import asyncio
 import time
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
@@ -11,7 +13,7 @@ from confluent_kafka.cimpl import NewTopic
 
 from aquifer_standalone.demo.costs import ASSUMPTIONS, Measurement, comparison
 from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, repeated
-from aquifer_standalone.demo.failover import kill_leader
+from aquifer_standalone.demo.failover import kill_leader, replace_all_brokers
 from aquifer_standalone.demo.steps import CLIENT_S, compare, console, data_folder, set_topic_config
 from aquifer_standalone.demo.tiers import ManagerTierWatch
 from aquifer_standalone.demo.traffic import Outcome, consume, probe_latencies_s, produce
@@ -19,10 +21,14 @@ from aquifer_standalone.process import ProcessState
 from aquifer_standalone.stack import StackSettings
 from aquifer_standalone.zones.stack import STORE_DELAY_S, ZonedStack, zone_client
 
+_LEADER_BASED: Final = "diskless"
+_COORDINATED: Final = "coordinated"
 _TOPICS: Final = {
     "classic": {"remote.storage.enable": "true"},
-    "diskless": {"diskless.enable": "true"},
+    _LEADER_BASED: {"diskless.enable": "true"},
+    _COORDINATED: {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
+_TITLES: Final = {_LEADER_BASED: "diskless, leader-based", _COORDINATED: "diskless, coordinated"}
 _PROBE: Final = "{}-latency"
 _ZONES: Final = 3
 _PARTITIONS: Final = 6
@@ -55,9 +61,11 @@ async def run_diskless_demo(
         )
         async with ZonedStack(settings, meter_brokers=True, meter_clients=True) as stack:
             settings.backends.record(folder)
-            console.rule("[bold]Aquifer: a classic and a diskless topic in three zones")
+            console.rule(
+                "[bold]Aquifer: classic, leader-based and coordinated topics in three zones"
+            )
             console.print(
-                f"three replicas, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} ms added to store requests"
+                f"replication factor 3, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} ms added to store requests"
             )
             ok = await _story(stack, lines, min_bytes)
     console.rule("[bold green]all digests match and the WAL is empty" if ok else "[bold red]FAILED")
@@ -84,22 +92,32 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
                 client=_BULK,
             )
         ok &= await _reads_back(stack.bootstrap, topic, produced, "after producing")
-        measured[topic] = Measurement(
-            produced=produced, traffic=stack.traffic() - before, latencies_s=latencies_s
-        )
-    async with ManagerTierWatch.open(stack, "diskless", _PARTITIONS) as tiers:
-        survivors = await kill_leader(stack, "diskless", tiers)
-    for topic, each in measured.items():
-        ok &= await _reads_back(survivors, topic, each.produced, "with one broker down")
+        traffic = stack.traffic() - before
+        if topic != _COORDINATED:
+            # What the idle coordinator does meanwhile is no cost of this topic.
+            del traffic["coordinator"], traffic["mirror"]
+        measured[topic] = Measurement(produced=produced, traffic=traffic, latencies_s=latencies_s)
+    ok &= await _survives_one_broker(stack, measured)
+    ok &= await _drains(stack, stack.bootstrap, _LEADER_BASED, measured[_LEADER_BASED].produced)
+    # The other topics are offline from here on. Their disks stay, for a folder that is kept.
+    newcomers = await replace_all_brokers(stack, _COORDINATED)
+    produced = measured[_COORDINATED].produced
+    ok &= await _reads_back(newcomers, _COORDINATED, produced, "from the new brokers")
+    ok &= await _drains(stack, newcomers, _COORDINATED, produced)
+    console.print(comparison({_TITLES.get(topic, topic): each for topic, each in measured.items()}))
+    console.print(ASSUMPTIONS)
+    return ok
+
+
+async def _survives_one_broker(stack: ZonedStack, measured: Mapping[str, Measurement]) -> bool:
+    async with ManagerTierWatch.open(stack, _LEADER_BASED, _PARTITIONS) as tiers:
+        survivors, ok = await kill_leader(stack, _LEADER_BASED, tiers), True
+    for topic in ("classic", _LEADER_BASED):
+        ok &= await _reads_back(survivors, topic, measured[topic].produced, "with one broker down")
     for process in stack.supervisor.status():
         if process.state is ProcessState.STOPPED:
             await stack.supervisor.child(process.name).start()
             console.print(f"restarted {process.name}")
-    await _drain(stack)
-    produced = measured["diskless"].produced
-    ok &= await _reads_back(stack.bootstrap, "diskless", produced, "without WAL files")
-    console.print(comparison(measured))
-    console.print(ASSUMPTIONS)
     return ok
 
 
@@ -123,17 +141,19 @@ async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) 
     return compare(produced, consumed)
 
 
-async def _drain(stack: ZonedStack) -> None:
-    """Rolls the diskless segments now instead of after ten minutes, and waits for an empty WAL prefix."""
-    files, started_s = len(await asyncio.to_thread(stack.wal_keys)), time.monotonic()
+async def _drains(stack: ZonedStack, bootstrap: str, topic: str, produced: Outcome) -> bool:
+    """Rolls a diskless topic's segments now instead of after ten minutes, waits until its WAL files are gone, and reads it."""
+    wal_keys = partial(stack.wal_keys, coordinated=topic == _COORDINATED)
+    files, started_s = len(await asyncio.to_thread(wal_keys)), time.monotonic()
     config = {"segment.ms": "1000", "local.retention.bytes": "1"}
-    for topic in ("diskless", _PROBE.format("diskless")):
-        await asyncio.to_thread(set_topic_config, stack.bootstrap, topic, config)
+    for name in (topic, _PROBE.format(topic)):
+        await asyncio.to_thread(set_topic_config, bootstrap, name, config)
     with console.status("tiering segments and deleting WAL files"):
-        while left := await asyncio.to_thread(stack.wal_keys):
+        while left := await asyncio.to_thread(wal_keys):
             if time.monotonic() - started_s > _DRAIN_S:
                 raise TimeoutError(f"{len(left)} WAL files remain after {_DRAIN_S:.0f} s")
             await asyncio.sleep(2)
     console.print(
         f"[bold]WAL drained[/]: segments tiered and {files} files deleted in {time.monotonic() - started_s:.1f} s"
     )
+    return await _reads_back(bootstrap, topic, produced, "without WAL files")

@@ -1,7 +1,6 @@
-"""The demo's leader failure."""
+"""The demos' broker failures."""
 
 import asyncio
-import signal
 import time
 from collections.abc import Callable
 from typing import Final
@@ -11,7 +10,7 @@ from confluent_kafka.admin import AdminClient, PartitionMetadata
 
 from aquifer_standalone.demo.steps import CLIENT_S, console
 from aquifer_standalone.demo.tiers import TierWatch
-from aquifer_standalone.stack import Stack
+from aquifer_standalone.stack import STATELESS, Stack
 
 _DEADLINE_S: Final = 120.0
 _POLL_S: Final = 0.2
@@ -42,10 +41,8 @@ async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
     survivors = [node for node in range(1, suite.settings.brokers + 1) if node != victim]
     bootstrap = ",".join(suite.address("broker", node - 1) for node in survivors)
 
-    process = suite.supervisor.child(f"broker-{victim}")
-    process.signal(signal.SIGKILL)
     killed_at = time.monotonic()
-    await process.stop()
+    await suite.supervisor.child(f"broker-{victim}").kill()
     with console.status(f"killed broker {victim}; waiting for its lease to expire"):
         after = await _wait_for_partitions(
             bootstrap, topic, "led by a live broker", lambda each: each.leader in survivors
@@ -61,6 +58,27 @@ async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
         lambda states: all(each.leader in survivors for each in states), timeout_s=_DEADLINE_S
     ):
         pass
+    return bootstrap
+
+
+async def replace_all_brokers(suite: Stack, topic: str) -> str:
+    """Kill every broker at once, start as many stateless ones, and return their addresses once they lead the topic.
+
+    Raises:
+        TimeoutError: they did not take over.
+    """
+    old, killed_at = suite.brokers, time.monotonic()
+    await asyncio.gather(*(suite.supervisor.child(f"broker-{each}").kill() for each in old))
+    with console.status("killed every broker; starting new, empty ones"):
+        new = await asyncio.gather(*(suite.add_broker(STATELESS) for _ in old))
+        bootstrap = ",".join(suite.address("broker", each - 1) for each in new)
+        await _wait_for_partitions(
+            bootstrap, topic, "led by a new broker", lambda each: each.leader not in (-1, *old)
+        )
+    console.print(
+        f"[bold]kill -9 all {len(old)} brokers[/]: {len(new)} new, empty, stateless brokers serve"
+        f" {topic} after {time.monotonic() - killed_at:.1f} s"
+    )
     return bootstrap
 
 
