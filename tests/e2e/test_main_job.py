@@ -27,6 +27,7 @@ def suite(tmp_path_factory):
     settings = quick_settings(
         tmp_path_factory.mktemp("main-job"),
         brokers=2,
+        coordinators=1,
         metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000"},
         manager={
             "AQUIFER_MANAGER_WAL_INTERVAL_MS": "500",
@@ -88,7 +89,7 @@ async def test_a_tiered_topic_is_read_from_the_store(suite):
 async def test_a_diskless_topic_is_read_from_wal_files_and_then_from_segments(suite):
     async with replicated_topic(suite, "diskless", TIERED | {"diskless.enable": "true"}) as topic:
         acked = await write(topic, 40)
-        first_files = set(suite.stack.wal_keys())
+        first_files = set(suite.stack.wal_keys(coordinated=False))
         assert first_files
         assert topic.local_bytes() < sum(len(record.value) for record in acked) // 4
         assert not await topic.segments()
@@ -97,4 +98,19 @@ async def test_a_diskless_topic_is_read_from_wal_files_and_then_from_segments(su
         acked += await write(topic, 260, seed=1)
         await topic.until_cold()
         await eventually(lambda: first_files.isdisjoint(suite.stack.wal_keys()), SETTLE_S, 0.2)
+        await assert_every_client_reads(topic, acked)
+
+
+async def test_a_coordinated_topic_is_read_from_wal_files_and_then_from_segments(suite):
+    """DL-56, DL-63."""
+    config = TIERED | {"diskless.enable": "true", "diskless.mode": "coordinator"}
+    async with replicated_topic(suite, "coordinated", config) as topic:
+        acked = await write(topic, 40)
+        assert suite.stack.wal_keys(coordinated=True)
+        assert not await topic.segments()
+        await assert_every_client_reads(topic, acked)
+
+        acked += await write(topic, 260, seed=1)
+        await topic.until_cold()
+        assert stored_objects(suite, topic.tip())
         await assert_every_client_reads(topic, acked)

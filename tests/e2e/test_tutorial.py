@@ -19,7 +19,8 @@ pytestmark = pytest.mark.timeout(600)
 @group_fixture
 def cluster(tmp_path_factory):
     """Takes the place of `make up`, whose ports are fixed."""
-    with running_suite(quick_settings(tmp_path_factory.mktemp("tutorial"), brokers=3)) as running:
+    settings = quick_settings(tmp_path_factory.mktemp("tutorial"), brokers=3, coordinators=1)
+    with running_suite(settings) as running:
         yield running
 
 
