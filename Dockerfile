@@ -68,6 +68,23 @@ EXPOSE 7300
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
 ENTRYPOINT ["aquifer-manager"]
 
+FROM build AS coordinator-build
+COPY clients/python/pyproject.toml clients/python/
+COPY services/coordinator/pyproject.toml services/coordinator/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY clients/python clients/python
+COPY services/coordinator services/coordinator
+RUN sh deploy/docker/install.sh members
+
+FROM runtime AS coordinator
+COPY --from=coordinator-build /venv /venv
+ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
+EXPOSE 7800
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
+ENTRYPOINT ["aquifer-coordinator"]
+
 FROM build AS broker-build
 COPY clients/python/pyproject.toml clients/python/
 COPY clients/broker/pyproject.toml clients/broker/
@@ -106,4 +123,4 @@ CMD ["--help"]
 
 # The last stage is the default, and no image is right for every purpose.
 FROM runtime AS no-target
-RUN echo "Choose an image: --target storage, metadata, manager, broker or admin" >&2 && false
+RUN echo "Choose an image: --target storage, metadata, manager, coordinator, broker or admin" >&2 && false

@@ -28,7 +28,7 @@ x-broker: &broker
   healthcheck:
     <<: *health
     test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7400"]
-  # The manager and the store may start later: local traffic does not wait for them.
+  # The manager, the coordinator and the store may start later: local traffic does not wait for them.
   depends_on:
     metadata:
       condition: service_healthy
@@ -133,6 +133,31 @@ services:
     healthcheck:
       <<: *health
       test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7300"]
+    depends_on:
+      storage:
+        condition: service_healthy
+      metadata:
+        condition: service_healthy
+
+  coordinator:
+    <<: *process
+    image: aquifer/coordinator:${AQUIFER_VERSION:-dev}
+    build:
+      context: .
+      target: coordinator
+    environment:
+      AQUIFER_COORDINATOR_GRPC__LISTEN: 0.0.0.0:7800
+      # Brokers read this address from the metadata service.
+      AQUIFER_COORDINATOR_ADVERTISED: coordinator:7800
+      AQUIFER_COORDINATOR_STORAGE__ENDPOINTS: storage:7100
+      AQUIFER_COORDINATOR_METADATA__ENDPOINTS: metadata:7200
+      AQUIFER_COORDINATOR_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
+      AQUIFER_COORDINATOR_LOG__FORMAT: json
+    ports:
+      - "${AQUIFER_BIND:-127.0.0.1}:7800:7800"
+    healthcheck:
+      <<: *health
+      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7800"]
     depends_on:
       storage:
         condition: service_healthy

@@ -10,6 +10,7 @@ import yaml
 from aquifer_admin.cli import app
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.properties import load_properties, parse_override
+from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import load_settings
@@ -22,6 +23,7 @@ _SETTINGS = {
     "storage": (StorageSettings, "AQUIFER_STORAGE_"),
     "metadata": (MetadataSettings, "AQUIFER_METADATA_"),
     "manager": (ManagerSettings, "AQUIFER_MANAGER_"),
+    "coordinator": (CoordinatorSettings, "AQUIFER_COORDINATOR_"),
 }
 
 every_service = pytest.mark.parametrize("name", sorted(SERVICES))
@@ -259,6 +261,12 @@ def test_the_manager_keeps_its_directory_on_a_volume() -> None:
     manager = SERVICES["manager"]
     targets = [mount.split(":")[1] for mount in manager["volumes"]]
     assert manager["environment"]["AQUIFER_MANAGER_DATA_DIR"] in targets
+
+
+def test_the_coordinator_advertises_its_name_in_the_network() -> None:
+    variables = SERVICES["coordinator"]["environment"]
+    port = variables["AQUIFER_COORDINATOR_GRPC__LISTEN"].rpartition(":")[2]
+    assert variables["AQUIFER_COORDINATOR_ADVERTISED"] == f"coordinator:{port}"
 
 
 def _broker_config(name: str) -> BrokerConfig:

@@ -11,6 +11,7 @@ _FOLDERS = {
     "storage": "services/storage",
     "metadata": "services/metadata",
     "manager": "services/manager",
+    "coordinator": "services/coordinator",
     "broker": "clients/broker",
     "admin": "clients/admin",
 }
@@ -49,6 +50,8 @@ def _member_of(target):
 
 def test_every_process_of_the_suite_has_an_image():
     assert {name for name in _stages() if _values(name, "ENTRYPOINT")} == set(_FOLDERS)
+    with_commands = {member.folder for member in members().values() if member.scripts}
+    assert with_commands - {"deploy/standalone"} == set(_FOLDERS.values())
 
 
 def test_a_build_without_a_target_fails_and_names_the_targets():

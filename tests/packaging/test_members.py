@@ -13,6 +13,7 @@ _NOT_IMPORTED = {
     # `aquifer_rpc.process.service` takes uvloop where it finds it.
     "aquifer-manager": {"aquifer-client", "uvloop"},
     "aquifer-storage": {"uvloop"},
+    "aquifer-coordinator": {"uvloop"},
     # SQLAlchemy finds psycopg by the address of the database.
     "aquifer-metadata": {"psycopg", "uvloop"},
     # Runs the members as processes, and the programs that the two wheels hold.
@@ -20,6 +21,7 @@ _NOT_IMPORTED = {
         "aquifer-admin",
         "aquifer-broker",
         "aquifer-client",
+        "aquifer-coordinator",
         "aquifer-manager",
         "aquifer-metadata",
         "aquifer-storage",

@@ -33,7 +33,7 @@ def needed_s(name: str) -> float:
     return own_stop_s(of_service.get(name, ServiceSettings)()) + (10 if "broker" in name else 0)
 
 
-@pytest.mark.parametrize("name", ["storage", "metadata", "manager", "broker-1"])
+@pytest.mark.parametrize("name", ["storage", "metadata", "manager", "coordinator", "broker-1"])
 def test_containers_are_not_killed_while_they_drain(name: str) -> None:
     assert int(_SERVICES[name]["stop_grace_period"].removesuffix("s")) > needed_s(name)
 

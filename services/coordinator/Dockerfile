@@ -1,0 +1,30 @@
+# Generated from the root Dockerfile by deploy/docker/split_dockerfile.py. Do not edit.
+FROM python:3.11.14-slim-bookworm AS build
+ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
+WORKDIR /src
+COPY constraints.txt ./
+RUN python -m venv /venv && pip install -c constraints.txt hatchling
+COPY deploy/docker/install.sh deploy/docker/third_party.py deploy/docker/
+COPY protos/pyproject.toml protos/
+COPY libs/core/pyproject.toml libs/core/
+COPY libs/rpc/pyproject.toml libs/rpc/
+FROM build AS coordinator-build
+COPY clients/python/pyproject.toml clients/python/
+COPY services/coordinator/pyproject.toml services/coordinator/
+RUN sh deploy/docker/install.sh third-party
+COPY protos protos
+COPY libs libs
+COPY clients/python clients/python
+COPY services/coordinator services/coordinator
+RUN sh deploy/docker/install.sh members
+FROM python:3.11.14-slim-bookworm AS runtime
+RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
+ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+USER 10001:10001
+WORKDIR /var/lib/aquifer
+FROM runtime AS coordinator
+COPY --from=coordinator-build /venv /venv
+ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
+EXPOSE 7800
+HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
+ENTRYPOINT ["aquifer-coordinator"]
