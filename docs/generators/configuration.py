@@ -27,7 +27,7 @@ from pydantic_core import PydanticUndefined
 from generators.essential import ESSENTIAL
 from generators.page import MARK, table
 
-SERVICES = ("storage", "metadata", "manager")
+SERVICES = ("storage", "metadata", "manager", "coordinator")
 
 _SHARED_GROUPS: dict[type[BaseModel], str] = {
     GrpcServerSettings: "gRPC server",
@@ -42,13 +42,14 @@ Services read environment variables, and the broker reads Kafka's `server.proper
 service's prefix, fails start-up with one line that names the key, value and remedy.
 
 [What you must set](#what-you-must-set) is enough to run a cluster. The rest of this page is for look-up:
-[storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service), [what the services share](#shared-groups),
-[broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../sizing.md).
+[storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service), [coordinator](#coordinator-service),
+[what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../sizing.md).
 
 ## What you must set
 
 `make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only storage, metadata and the
-[plugin](../../clients/kafka-plugin/README.md). Turn on [security](../security.md) before others can reach these ports.
+[plugin](../../clients/kafka-plugin/README.md), and only [coordinated topics](../diskless.md) need the coordinator.
+Turn on [security](../security.md) before others can reach these ports.
 
 """
 _SHARED_INTRODUCTION = """
@@ -130,7 +131,9 @@ def _shared_rows(group: type[BaseModel]) -> Iterator[tuple[str, ...]]:
     }
     uses = _uses(group)
     for name, field, _ in variables(group, ""):
-        found = [(service, defaults[prefix + name]) for prefix, service in uses.items()]
+        found = list(
+            dict.fromkeys((each, defaults[prefix + name]) for prefix, each in uses.items())
+        )
         agreed = len({default for _, default in found}) == 1
         default = found[0][1] if agreed else ", ".join(map(": ".join, found))
         yield (f"`{name}`", _type(field), default, field.description or "")
@@ -176,6 +179,8 @@ def _walk(
             nested = name + NESTED_DELIMITER
             if isinstance(default, BaseModel):
                 yield from _walk(group, nested, default)
+            elif field.is_required():
+                yield from _walk(group, nested, None)
             else:
                 yield from _unset_group(group, nested)
 

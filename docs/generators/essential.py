@@ -45,6 +45,20 @@ ESSENTIAL = {
             "A directory that survives restarts.",
         ),
     ),
+    "coordinator": (
+        Essential("AQUIFER_COORDINATOR_GRPC__LISTEN", "0.0.0.0:7800", "Its address."),
+        Essential(
+            "AQUIFER_COORDINATOR_ADVERTISED",
+            "coordinator-1:7800",
+            "Where brokers reach this process; never a name that replicas share.",
+        ),
+        Essential(
+            "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS", "storage:7100", "The storage replicas."
+        ),
+        Essential(
+            "AQUIFER_COORDINATOR_METADATA__ENDPOINTS", "metadata:7200", "The metadata replicas."
+        ),
+    ),
     "broker": (
         Essential("node.id", "1", "Unique in the cluster."),
         Essential("log.dirs", "/var/lib/aquifer/logs", "The default is below `/tmp`."),

@@ -15,6 +15,7 @@ from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.remote_keys import STORAGE_PREFIX
 from aquifer_broker.tiering.plugin_properties import plugin_properties
 from aquifer_client import RemoteRoleConfig
+from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import refuse_unknown_variables
@@ -27,6 +28,7 @@ _SETTINGS = {
     "AQUIFER_STORAGE_": StorageSettings,
     "AQUIFER_METADATA_": MetadataSettings,
     "AQUIFER_MANAGER_": ManagerSettings,
+    "AQUIFER_COORDINATOR_": CoordinatorSettings,
 }
 _OPERATIONS = "\n".join(
     (ROOT / f"docs/{name}.md").read_text()

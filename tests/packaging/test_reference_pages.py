@@ -60,10 +60,15 @@ def test_every_variable_heads_one_row_under_its_full_name(service: str) -> None:
     assert sorted(listed) == sorted(name for name, _, _ in found)
 
 
+def test_a_variable_of_a_required_group_is_marked_as_required() -> None:
+    row = "| `AQUIFER_COORDINATOR_METADATA__ENDPOINTS` | text | must be given |"
+    assert row in configuration.configuration_page()
+
+
 def test_a_shared_setting_is_described_once_with_the_default_of_each_service() -> None:
     page = configuration.configuration_page()
     assert page.count("Minimum log level.") == 1
-    assert "| storage: `1048576`, metadata: `4194304`, manager: `4194304` |" in page
+    assert "| storage: `1048576`, metadata: `4194304`, manager: `4194304`, coordinator: " in page
 
 
 @pytest.mark.parametrize("service", configuration.SERVICES)
@@ -87,6 +92,13 @@ def test_no_page_shows_a_secret() -> None:
     for line in page.splitlines():
         if "secret text" in line:
             assert "| for local use only |" in line or "| unset |" in line
+
+
+def test_the_index_of_the_protos_names_every_service_in_its_package() -> None:
+    page = (ROOT / "protos/README.md").read_text()
+    for file in ROOT.glob("protos/aquifer/*/v1/*.proto"):
+        for service in re.findall(r"^service (\w+)", file.read_text(), re.MULTILINE):
+            assert re.search(rf"`aquifer.{file.parts[-3]}.v1` \|[^|]* {service}\b", page), service
 
 
 def test_the_telemetry_page_has_every_declaration() -> None:
