@@ -88,8 +88,24 @@ manager:
     size: 10Gi
     storageClass: ""
 
+# Orders the batches of topics with diskless.mode=coordinator. Deployed only with the brokers.
+coordinator:
+  enabled: true
+  # One works and the others stand by.
+  replicas: 2
+  maxUnavailable: 1
+  terminationGracePeriodSeconds: 60
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+  networkPolicy:
+    # Admit only this release's brokers, and the NetworkPolicy peers in `from`.
+    enabled: false
+    from: []
+
 broker:
   enabled: false
+  # Run only stateless brokers: a Deployment instead of the StatefulSet. They hold only coordinated topics.
+  stateless: false
   replicas: 3
   maxUnavailable: 1
   terminationGracePeriodSeconds: 90
@@ -102,3 +118,11 @@ broker:
     storageClass: ""
   # Additional server.properties.
   config: {}
+
+# Stateless brokers take the values of `broker`. One given here replaces it; `config` and `env` are merged.
+statelessBroker:
+  # Run them beside the StatefulSet.
+  enabled: false
+  minReadySeconds: 10
+  # The emptyDir of their log directory, such as {sizeLimit: 20Gi} or {medium: Memory}.
+  scratch: {}

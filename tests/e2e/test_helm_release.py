@@ -5,7 +5,7 @@ import re
 import pytest
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.deployment.helm import DOMAIN, LocalKubelet, pods, render, secret_data
-from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
+from fixtures.deployment.main_job import aquifer_command, run_coordinated_job, run_main_job, succeed
 from fixtures.deployment.port_map import PortMap
 
 PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092}
@@ -43,6 +43,8 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
         storage={"replicas": 1},
         metadata={"replicas": 1},
         manager={"replicas": min(2, brokers), "env": {"AQUIFER_MANAGER_TASK_INTERVAL_MS": 1000}},
+        coordinator={"replicas": 1 if secure else 2},
+        statelessBroker={"enabled": secure, "replicas": 1},
         broker={
             "enabled": True,
             "replicas": brokers,
@@ -69,6 +71,13 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 replicas=brokers,
                 security=security,
                 data_dir=tmp_path,
+            )
+            await run_coordinated_job(
+                address("bootstrap"),
+                s3_server.client(),
+                bucket,
+                brokers=sum(pod.container["name"] == "broker" for pod in pods(manifests)),
+                security=security,
             )
             for process in running.status():
                 assert not process.restarts, process.name

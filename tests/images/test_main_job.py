@@ -1,4 +1,4 @@
-"""The main job through the five Python images, with the settings of docker-compose.yml.
+"""The main job through the six Python images, with the settings of docker-compose.yml.
 
 Addresses are mapped to loopback and two intervals are shortened. PostgreSQL, MinIO and the trace receiver run on the host.
 """
@@ -14,13 +14,13 @@ from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.trace_collector import TraceCollector
 from fixtures.deployment.compose import SERVICES, resolved
 from fixtures.deployment.container_engines import container_engine
-from fixtures.deployment.main_job import run_main_job, succeed
+from fixtures.deployment.main_job import run_coordinated_job, run_main_job, succeed
 from fixtures.deployment.members import ROOT
 from fixtures.deployment.port_map import PortMap
 from fixtures.programs import require_program
 
 BROKERS = ("broker-1", "broker-2", "broker-3")
-SERVERS = ("storage", "metadata", "manager", *BROKERS)
+SERVERS = ("storage", "metadata", "manager", "coordinator", *BROKERS)
 
 
 def compose_services():
@@ -113,13 +113,16 @@ async def test_the_main_job_runs_through_the_images(tmp_path):
         for name in SERVERS:
             await succeed((*execute[name], *health_check(name)))
             assert await succeed((*execute[name], "id", "-u")) == "10001\n"
+        bootstrap, store = network.addresses["localhost:9092"], minio.target.client(timeout_s=60)
+        bucket = services["storage"]["environment"]["AQUIFER_STORAGE_S3__BUCKET"]
         await run_main_job(
-            network.addresses["localhost:9092"],
+            bootstrap,
             lambda *words: (*entry_point["admin"], *words),
-            minio.target.client(timeout_s=60),
-            services["storage"]["environment"]["AQUIFER_STORAGE_S3__BUCKET"],
+            store,
+            bucket,
             replicas=len(BROKERS),
         )
+        await run_coordinated_job(bootstrap, store, bucket, brokers=len(BROKERS))
         # Exporters drop spans on a busy machine, so no single trace has to be complete.
         traced = {service for trace in collector.traces() for service in trace.services()}
         assert traced >= {f"aquifer-{n}" for n in ("broker", "manager", "metadata", "storage")}

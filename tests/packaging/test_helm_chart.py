@@ -8,8 +8,15 @@ from aquifer_broker.config.properties import load_properties
 from aquifer_core import __version__
 from aquifer_rpc.process.environment import refuse_unknown_variables
 from aquifer_storage.settings import StorageSettings
-from cryptography import x509
-from fixtures.deployment.helm import DOMAIN, helm, of_kind, pods, render, secret_data
+from fixtures.deployment.helm import (
+    DOMAIN,
+    certificate_names,
+    helm,
+    of_kind,
+    pods,
+    render,
+    secret_data,
+)
 from fixtures.deployment.members import ROOT
 
 BROKERS = {"enabled": True}
@@ -25,7 +32,7 @@ def first_pod(manifests, component):
 
 
 def test_lint():
-    result = helm("lint", "--strict", broker=BROKERS)
+    result = helm("lint", "--strict", broker=BROKERS, statelessBroker={"enabled": True})
     assert result.returncode == 0, result.stdout
 
 
@@ -43,28 +50,23 @@ def test_the_default_release_is_secure_and_pods_get_only_their_own_token():
     assert "PLAINTEXT" not in properties
     assert "authorizer.class.name=" in properties
     assert "aquifer.auth.identities.file=" in properties
+    credentials = secret_data(manifests, "aquifer-credentials")
     for pod in pods(manifests):
         name = pod.container["name"]
         assert (
             name == "broker"
             or f"AQUIFER_{name.upper()}_GRPC__AUTH__IDENTITIES_FILE" in variables(pod)
         )
-        [volume] = (each for each in pod.spec["volumes"] if each["name"] == "credentials")
-        keys = {item["key"] for item in volume["secret"]["items"]}
-        assert keys <= {"identities", f"{name}.token", name == "broker" and "users.properties"}
-    credentials = secret_data(manifests, "aquifer-credentials")
+        keys = {key for key in pod.credentials.values() if not key.startswith("identities")}
+        assert keys <= {f"{name}.token", name == "broker" and "users.properties"}
+        assert extra in credentials[pod.credentials["identities"]]
     assert len(set(credentials.values())) == len(credentials)
-    assert credentials["identities"].endswith(extra)
-    certificate = x509.load_pem_x509_certificate(
-        secret_data(manifests, "aquifer-tls")["tls.crt"].encode()
-    )
-    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     expected = {
         f"*.aquifer-broker.{DOMAIN}",
         f"aquifer-storage.{DOMAIN}",
         "aquifer-bootstrap.aquifer",
     }
-    assert expected <= set(names.get_values_for_type(x509.DNSName))
+    assert expected <= certificate_names(manifests)
 
 
 def test_existing_secrets_replace_the_generated_ones():
@@ -170,7 +172,8 @@ def test_pod_options_reach_the_pod():
 
 
 def test_the_longest_release_names_stay_valid_and_distinct():
-    one, other = (render("a" * 52 + last, broker=BROKERS) for last in "bc")
+    values = {"broker": BROKERS, "statelessBroker": {"enabled": True}}
+    one, other = (render("a" * 52 + last, **values) for last in "bc")
     assert not one.keys() & other.keys()
     assert max(len(name) for _, name in one) <= 52
 

@@ -10,10 +10,22 @@
 {{ $prefix | replace "." "-" }}-{{ last . }}
 {{- end }}
 
+{{/* Stateless brokers have the brokers' labels, so that they share their Services and the names in their certificate. */}}
 {{- define "aquifer.selector" -}}
 app.kubernetes.io/name: aquifer
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
-app.kubernetes.io/component: {{ last . }}
+app.kubernetes.io/component: {{ include "aquifer.program" . }}
+{{- if eq (last .) "stateless" }}
+aquifer/stateless: "true"
+{{- end }}
+{{- end }}
+
+{{/* A label selector of the component's pods and no others. */}}
+{{- define "aquifer.ownPods" -}}
+matchLabels: {{- include "aquifer.selector" . | nindent 2 }}
+{{- if and (eq (last .) "broker") (include "aquifer.deployed" (list (first .) "stateless")) }}
+matchExpressions: [{key: aquifer/stateless, operator: DoesNotExist}]
+{{- end }}
 {{- end }}
 
 {{- define "aquifer.metadata" -}}
@@ -25,7 +37,7 @@ labels:
 {{- end }}
 
 {{- define "aquifer.port" -}}
-{{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "broker" 7400 "bootstrap" 9092) (last .) }}
+{{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "coordinator" 7800 "broker" 7400 "bootstrap" 9092) (include "aquifer.program" .) }}
 {{- end }}
 
 {{- define "aquifer.host" -}}
@@ -34,11 +46,6 @@ labels:
 
 {{- define "aquifer.address" -}}
 {{ include "aquifer.host" . }}:{{ include "aquifer.port" . }}
-{{- end }}
-
-{{/* The deployed components, separated by spaces. Takes $. */}}
-{{- define "aquifer.components" -}}
-storage metadata{{ if .Values.broker.enabled }} manager broker{{ end }}
 {{- end }}
 
 {{/* The names of the Secrets in use. Both take $. */}}

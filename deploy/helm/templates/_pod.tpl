@@ -6,7 +6,7 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{ toJson $values.podSecurityContext }}
 imagePullSecrets: {{ toJson $values.image.pullSecrets }}
-{{- with pick (get $values (last .)) "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with pick (include "aquifer.values" . | fromJson) "nodeSelector" "tolerations" "priorityClassName" }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
@@ -14,9 +14,9 @@ imagePullSecrets: {{ toJson $values.image.pullSecrets }}
 {{- define "aquifer.container" -}}
 {{- $root := first . -}}
 {{- $image := $root.Values.image -}}
-{{- $own := get $root.Values (last .) -}}
+{{- $own := include "aquifer.values" . | fromJson -}}
 {{- $repository := required "set image.repository to where you pushed the images" $image.repository -}}
-image: {{ printf "%s/%s:%s" (trimSuffix "/" $repository) (last .) (coalesce $own.imageTag $image.tag $root.Chart.AppVersion) | quote }}
+image: {{ printf "%s/%s:%s" (trimSuffix "/" $repository) (include "aquifer.program" .) (coalesce $own.imageTag $image.tag $root.Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -33,7 +33,7 @@ securityContext:
 {{- range $key, $value := index . 1 | fromYaml -}}
 {{- $_ := set $variables (printf "AQUIFER_%s_%s" (upper (last $)) $key) $value -}}
 {{- end -}}
-{{- range $key, $value := (get (first .).Values (last .)).env -}}
+{{- range $key, $value := (include "aquifer.values" (list (first .) (last .)) | fromJson).env -}}
 {{- $_ := set $variables $key $value -}}
 {{- end -}}
 - name: POD_NAME
@@ -51,7 +51,7 @@ securityContext:
 {{/* Liveness checks only the port: a restart does not help while the store or the database is down. */}}
 {{- define "aquifer.probes" -}}
 {{- $tls := (first .).Values.tls -}}
-{{- $port := eq (last .) "broker" | ternary "kafka" "grpc" -}}
+{{- $port := eq (include "aquifer.program" .) "broker" | ternary "kafka" "grpc" -}}
 startupProbe:
   tcpSocket: {port: {{ $port }}}
   periodSeconds: 5

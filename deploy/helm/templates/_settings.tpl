@@ -86,6 +86,15 @@ DELETION_FAILURE_CLIENT_PROPERTIES__SASL.PASSWORD: {name: {{ include "aquifer.cr
 {{- include "aquifer.clientSecurityVariables" (list . "BROKER_CLIENT") }}
 {{- end }}
 
+{{/* Brokers dial the advertised address, and check the certificate against tls.serverName. */}}
+{{- define "aquifer.settings.coordinator" -}}
+ADVERTISED: $(POD_IP):{{ include "aquifer.port" (list . "coordinator") }}
+STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
+METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
+{{- include "aquifer.clientSecurityVariables" (list . "STORAGE__CLIENT") }}
+{{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
+{{- end }}
+
 {{- define "aquifer.brokerDefaults" -}}
 {{- $manager := list . "manager" -}}
 {{- $managers := list -}}
@@ -131,25 +140,59 @@ aquifer.{{ $key }}: {{ quote $value }}
 {{- end }}
 {{- end }}
 
+{{/* This and the following take (list $ COMPONENT), which is `broker` or `stateless`. */}}
 {{- define "aquifer.serverProperties" -}}
-{{- $properties := include "aquifer.brokerDefaults" . | fromYaml -}}
-{{- range $key, $value := .Values.broker.config -}}
-{{- if has $key (list "node.id" "broker.id" "aquifer.broker.log.service.advertised") -}}
-{{- fail (printf "remove %s from broker.config: the chart sets it for each pod" $key) -}}
+{{- $properties := include "aquifer.brokerDefaults" (first .) | fromYaml -}}
+{{- if eq (last .) "stateless" -}}
+{{- $_ := set $properties "broker.stateless" true -}}
 {{- end -}}
+{{- range $key, $value := (include "aquifer.values" . | fromJson).config -}}
 {{- $_ := set $properties $key $value -}}
 {{- end -}}
-{{- range $key, $value := omit $properties "advertised.listeners" -}}
+{{- range $key, $value := omit $properties "advertised.listeners" (include "aquifer.zonedRack" . | empty | ternary "" "broker.rack") -}}
 {{ $key }}={{ regexReplaceAll `[\\"'#!;]` (include "aquifer.text" $value) `\$0` | replace "\n" "\\n" }}
 {{ end -}}
 {{- end }}
 
-{{/* Kubernetes expands $(POD_NAME) and $(POD_INDEX) in arguments. */}}
+{{/* `broker.rack` if it depends on the pod's zone, which is the default of stateless brokers. */}}
+{{- define "aquifer.zonedRack" -}}
+{{- $default := eq (last .) "stateless" | ternary "$(POD_ZONE)" "" -}}
+{{- $rack := include "aquifer.values" . | fromJson | dig "config" "broker.rack" $default | toString -}}
+{{ if contains "$(POD_ZONE)" $rack }}{{ $rack }}{{ end }}
+{{- end }}
+
+{{/* Kubernetes expands $(POD_NAME) and the pod's other variables in arguments. */}}
 {{- define "aquifer.brokerArguments" -}}
-{{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" (list . "broker")) -}}
-{{- $advertised := get .Values.broker.config "advertised.listeners" | default (printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host) -}}
+{{- $advertised := get (include "aquifer.values" . | fromJson).config "advertised.listeners" -}}
 - /etc/aquifer/config/server.properties
+{{- if eq (last .) "broker" }}
+{{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" .) }}
 - --override=node.id=$(POD_INDEX)
-- {{ printf "--override=advertised.listeners=%s" $advertised | quote }}
+- {{ $advertised | default (printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host) | print "--override=advertised.listeners=" | quote }}
 - --override=aquifer.broker.log.service.advertised={{ $host }}:7400
+{{- else if $advertised }}
+- {{ print "--override=advertised.listeners=" $advertised | quote }}
+{{- end }}
+{{- with include "aquifer.zonedRack" . }}
+- {{ print "--override=broker.rack=" . | quote }}
+{{- end }}
+{{- end }}
+
+{{/*
+Starts a stateless broker with its pod's addresses; the arguments override them. Kafka clients check the
+certificate against the advertised host, and the only name of a Deployment's pod that the certificate covers
+is the one that CoreDNS derives from its IP address. Takes $.
+*/}}
+{{- define "aquifer.statelessScript" -}}
+ip=$POD_IP
+if [[ $ip == *:* ]]; then ip="[$ip]"; fi
+{{- if .Values.security.enabled }}
+label=${POD_IP//[.:]/-}
+host=${label/%-/-0}.{{ include "aquifer.host" (list . "broker") }}
+{{- else }}
+host=$ip
+{{- end }}
+exec aquifer-broker \
+  "--override=advertised.listeners=CLIENT://$host:9092,REPLICATION://$host:9091" \
+  "--override=aquifer.broker.log.service.advertised=$ip:7400" "$@"
 {{- end }}

@@ -1,7 +1,11 @@
-{{- if .Values.broker.enabled }}
+{{- range $name := list "broker" "stateless" }}
+{{- $component := list $ $name }}
+{{- if include "aquifer.deployed" $component }}
+---
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "aquifer.metadata" (list . "broker") | nindent 2 }}
+metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
 data:
-  server.properties: | {{- include "aquifer.serverProperties" . | trim | nindent 4 }}
+  server.properties: | {{- include "aquifer.serverProperties" $component | trim | nindent 4 }}
+{{- end }}
 {{- end }}

@@ -4,7 +4,6 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "aquifer.metadata" (list $ $name) | nindent 2 }}
 spec:
-  maxUnavailable: {{ (get $.Values $name).maxUnavailable }}
-  selector:
-    matchLabels: {{- include "aquifer.selector" (list $ $name) | nindent 6 }}
+  maxUnavailable: {{ (include "aquifer.values" (list $ $name) | fromJson).maxUnavailable }}
+  selector: {{- include "aquifer.ownPods" (list $ $name) | nindent 4 }}
 {{- end }}

@@ -12,12 +12,20 @@
 {{- fail "cert: lines in security.identities need tls.clientAuth=true" }}
 {{- end }}
 
+{{- if and $security.existingSecret (include "aquifer.deployed" (list . "coordinator")) }}
+{{- with (lookup "v1" "Secret" .Release.Namespace $security.existingSecret).data }}
+{{- if not (and (hasKey . "coordinator.token") (get . "identities" | b64dec | regexMatch `(?im)^[ \t]*[^#\s]+[ \t]+coordinator[ \t]`)) }}
+{{- fail (printf "the Secret %s needs coordinator.token, and a line with the role coordinator in identities; add them once all other pods are upgraded, and set coordinator.enabled=false until then" $security.existingSecret) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* Upgrades keep generated values by reading the installed Secrets. */}}
 {{- if and $security.enabled (not .Values.tls.existingSecret) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.tlsSecret" .)).data }}
 {{- if not $data }}
 {{- $names := list .Values.tls.serverName "localhost" }}
-{{- range $component := list "storage" "metadata" "manager" "broker" "bootstrap" }}
+{{- range $component := list "storage" "metadata" "manager" "coordinator" "broker" "bootstrap" }}
 {{- $name := include "aquifer.name" (list $ $component) }}
 {{- $qualified := printf "%s.%s" $name $.Release.Namespace }}
 {{- $host := include "aquifer.host" (list $ $component) }}
@@ -49,7 +57,13 @@ data: {{- toYaml $data | nindent 2 }}
 {{- $_ := set $data (print $name ".password") (b64enc $password) }}
 {{- $users = append $users (printf "%s=%s" $name $password) }}
 {{- end }}
-{{- $_ := set $data "identities" (concat $identities $security.identities | join "\n" | b64enc) }}
+{{- $identities = concat $identities $security.identities }}
+{{- $_ := set $data "identities" (join "\n" $identities | b64enc) }}
+{{- /* Pods of 0.2.0 read `identities` throughout an upgrade, and cannot start with a role that they do not know. */}}
+{{- $token := get $data "coordinator.token" | b64dec | trim | default (randAlphaNum 48) }}
+{{- $_ := set $data "coordinator.token" (b64enc $token) }}
+{{- $identities = append $identities (printf "coordinator coordinator sha256:%s" (sha256sum $token)) }}
+{{- $_ := set $data "identities-with-coordinator" (join "\n" $identities | b64enc) }}
 {{- $_ := set $data "users.properties" (join "\n" $users | b64enc) }}
 ---
 apiVersion: v1

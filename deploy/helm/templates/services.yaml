@@ -1,4 +1,4 @@
-{{- range $name := include "aquifer.components" . | splitList " " }}
+{{- range $name := include "aquifer.components" . | replace "stateless" "broker" | splitList " " | uniq }}
 {{- $component := list $ $name }}
 ---
 apiVersion: v1
@@ -7,7 +7,7 @@ metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
 spec:
   # Headless: clients balance over the pods' addresses themselves.
   clusterIP: None
-  # A StatefulSet's pod must be reachable by name while it starts and stops.
+  # A manager or broker must be reachable by name while it starts and stops.
   publishNotReadyAddresses: {{ has $name (list "manager" "broker") }}
   selector: {{- include "aquifer.selector" $component | nindent 4 }}
   ports:

@@ -1,9 +1,15 @@
-{{- $inputs := dict "storage" .Values.s3 "metadata" .Values.database "broker" (include "aquifer.serverProperties" .) }}
+{{- $inputs := dict "storage" .Values.s3 "metadata" .Values.database }}
+{{- $addCoordinator := and (include "aquifer.deployed" (list . "coordinator")) (not .Values.security.existingSecret) }}
 {{- range $name := include "aquifer.components" . | splitList " " }}
 {{- $component := list $ $name }}
-{{- $own := get $.Values $name }}
+{{- $own := include "aquifer.values" $component | fromJson }}
+{{- $program := include "aquifer.program" $component }}
 {{- $stateful := has $name (list "manager" "broker") }}
-{{- $broker := eq $name "broker" }}
+{{- $broker := eq $program "broker" }}
+{{- $stateless := eq $name "stateless" }}
+{{- if $broker }}
+{{- $_ := set $inputs $name (include "aquifer.serverProperties" $component) }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: {{ ternary "StatefulSet" "Deployment" $stateful }}
@@ -49,14 +55,15 @@ spec:
       topologySpreadConstraints:
         {{- with $own.topologySpreadConstraints }}{{ toYaml . | nindent 8 }}
         {{- else }}
+        {{- range list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" $stateless) | compact }}
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: {{ . }}
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "aquifer.selector" $component | nindent 14 }}
+          labelSelector: {{- include "aquifer.ownPods" $component | nindent 12 }}
+        {{- end }}
         {{- end }}
       containers:
-        - name: {{ $name }}
+        - name: {{ $program }}
           {{- include "aquifer.container" $component | nindent 10 }}
           {{- include "aquifer.probes" $component | nindent 10 }}
           ports:
@@ -64,17 +71,36 @@ spec:
           {{- if $broker }}
             - {name: kafka, containerPort: 9092}
             - {name: replication, containerPort: 9091}
-          args: {{- include "aquifer.brokerArguments" $ | nindent 12 }}
+          {{- if $stateless }}
+          command:
+            - bash
+            - -c
+            - | {{- include "aquifer.statelessScript" $ | nindent 14 }}
+            - aquifer-broker
+          {{- end }}
+          args: {{- include "aquifer.brokerArguments" $component | nindent 12 }}
+          {{- end }}
           env:
+            {{- if eq $name "broker" }}
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            {{- else if has $name (list "coordinator" "stateless") }}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            {{- end }}
+            {{- if $broker }}
+            {{- if include "aquifer.zonedRack" $component }}
+            # Kubernetes copies this label from the node since 1.35. Without it the variable is empty.
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             {{- include "aquifer.env" (list $ "" $name) | nindent 12 }}
-          {{- else }}
-          env: {{- include "aquifer.env" (list $ (include "aquifer.settings" $component) $name) | nindent 12 }}
-          {{- end }}
+            {{- else }}
+            {{- include "aquifer.env" (list $ (include "aquifer.settings" $component) $name) | nindent 12 }}
+            {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
-            {{- if $stateful }}
+            {{- if or $stateful $stateless }}
             - {name: data, mountPath: /var/lib/aquifer/data}
             {{- end }}
             {{- if $broker }}
@@ -87,6 +113,9 @@ spec:
             {{- with $own.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- if $stateless }}
+        - {name: data, emptyDir: {{ toJson $own.scratch }}}
+        {{- end }}
         {{- if $broker }}
         - {name: config, configMap: {name: {{ include "aquifer.name" $component }}}}
         {{- end }}
@@ -97,9 +126,9 @@ spec:
             secretName: {{ include "aquifer.credentialsSecret" $ | quote }}
             # A pod gets only its own token.
             items:
-              - {key: identities, path: identities}
+              - {key: identities{{ if and $addCoordinator (has $name (list "storage" "metadata")) }}-with-coordinator{{ end }}, path: identities}
               {{- if ne $name "metadata" }}
-              - {key: {{ $name }}.token, path: token}
+              - {key: {{ $program }}.token, path: token}
               {{- end }}
               {{- if $broker }}
               - {key: users.properties, path: users.properties}

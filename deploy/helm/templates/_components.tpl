@@ -1,0 +1,44 @@
+{{/* What is deployed, and with which values. The component `stateless` is the stateless brokers. */}}
+
+{{/* The deployed components, separated by spaces. Takes $. */}}
+{{- define "aquifer.components" -}}
+{{- $broker := .Values.broker -}}
+storage metadata
+{{- if $broker.enabled }} manager
+{{- if (.Values.coordinator).enabled }} coordinator{{ end }}
+{{- if not $broker.stateless }} broker{{ end }}
+{{- if or $broker.stateless (.Values.statelessBroker).enabled }} stateless{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if the component is deployed. This and the following take (list $ COMPONENT). */}}
+{{- define "aquifer.deployed" -}}
+{{ if include "aquifer.components" (first .) | splitList " " | has (last .) }}true{{ end }}
+{{- end }}
+
+{{/* The name of the component's image, token and Service. */}}
+{{- define "aquifer.program" -}}
+{{ eq (last .) "stateless" | ternary "broker" (last .) }}
+{{- end }}
+
+{{/*
+The component's values as JSON. `helm upgrade --reuse-values` does not read the new values.yaml, so the
+defaults of the sections that an earlier chart lacks are repeated here.
+*/}}
+{{- define "aquifer.values" -}}
+{{- $values := (first .).Values -}}
+{{- $layers := list (get $values (last .)) -}}
+{{- if eq (last .) "coordinator" -}}
+{{- $resources := dict "requests" (dict "cpu" "500m" "memory" "512Mi") -}}
+{{- $layers = prepend $layers (dict "replicas" 2 "maxUnavailable" 1 "terminationGracePeriodSeconds" 60 "resources" $resources) -}}
+{{- else if eq (last .) "stateless" -}}
+{{- $layers = list $values.broker (dict "minReadySeconds" 10 "scratch" dict) $values.statelessBroker -}}
+{{- end -}}
+{{- $own := dict "config" dict "env" dict -}}
+{{- range $layer := compact $layers -}}
+{{- range $key, $value := omit $layer "config" "env" }}{{ $_ := set $own $key $value }}{{ end -}}
+{{- range $key, $value := $layer.config }}{{ $_ := set $own.config $key $value }}{{ end -}}
+{{- range $key, $value := $layer.env }}{{ $_ := set $own.env $key $value }}{{ end -}}
+{{- end -}}
+{{ toJson $own }}
+{{- end }}

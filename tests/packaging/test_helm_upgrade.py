@@ -1,0 +1,84 @@
+"""Upgrades of a release that the chart of 0.2.0 installed, which knew no coordinator."""
+
+import base64
+import shutil
+
+import pytest
+import yaml
+from fixtures.deployment.helm import CHART, helm, of_kind, pods, render, secret_data
+from fixtures.deployment.kubernetes_api import installed
+
+BROKERS = {"enabled": True}
+CREDENTIALS = ("Secret", "aquifer-credentials")
+
+
+@pytest.fixture(scope="module")
+def reused(tmp_path_factory):
+    """The chart as `--reuse-values` renders it: with the defaults of the installed version."""
+    chart = shutil.copytree(CHART, tmp_path_factory.mktemp("reused") / "chart")
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    del values["coordinator"], values["statelessBroker"], values["broker"]["stateless"]
+    (chart / "values.yaml").write_text(yaml.safe_dump(values))
+    return chart
+
+
+@pytest.fixture(scope="module")
+def release(reused):
+    manifests = render(chart=reused, broker=BROKERS)
+    data = manifests[CREDENTIALS]["data"]
+    del data["coordinator.token"], data["identities-with-coordinator"]
+    return manifests
+
+
+def test_reused_values_start_no_coordinator(release):
+    """Its image may be missing, and the other images may not know its role yet."""
+    assert "aquifer-coordinator" not in of_kind(release, "Deployment")
+    assert {pod.credentials["identities"] for pod in pods(release)} == {"identities"}
+
+
+def test_what_is_enabled_on_reused_values_has_the_defaults(reused):
+    values = {"broker": BROKERS, "statelessBroker": {"enabled": True}}
+    upgraded = render(chart=reused, coordinator={"enabled": True}, **values)
+    kinds = ("Deployment", "StatefulSet", "PodDisruptionBudget", "Service")
+    fresh = render(**values)
+    assert [of_kind(upgraded, each) for each in kinds] == [of_kind(fresh, each) for each in kinds]
+
+
+def test_generated_secrets_are_kept_and_gain_a_token_that_old_pods_never_see(release, tmp_path):
+    with installed(release, tmp_path) as options:
+        upgraded = render("aquifer", *options, broker=BROKERS)
+    assert upgraded["Secret", "aquifer-tls"] == release["Secret", "aquifer-tls"]
+    before, after = (secret_data(each, "aquifer-credentials") for each in (release, upgraded))
+    assert before.items() < after.items()
+    assert "coordinator" not in after["identities"]
+    assert of_kind(upgraded, "StatefulSet") == of_kind(release, "StatefulSet")
+
+    with installed(upgraded, tmp_path) as options:
+        assert render("aquifer", *options, broker=BROKERS) == upgraded
+
+
+@pytest.mark.parametrize(
+    ("token", "line", "accepted"),
+    [
+        (False, "coordinator coordinator cert:a", False),
+        (True, "# coordinator coordinator cert:a", False),
+        (True, "batches  coordinator cert:a", True),
+    ],
+)
+def test_an_own_secret_must_admit_the_coordinator(release, tmp_path, token, line, accepted):
+    texts = {"identities": f"a broker cert:b\n{line}\n"}
+    if token:
+        texts["coordinator.token"] = "token"
+    data = {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()}
+    own = {"existingSecret": CREDENTIALS[1]}
+    with installed({CREDENTIALS: release[CREDENTIALS] | {"data": data}}, tmp_path) as options:
+        result = helm("template", "aquifer", *options, broker=BROKERS, security=own)
+    assert (result.returncode == 0) == accepted, result.stderr
+    assert accepted or "coordinator.enabled=false" in result.stderr
+
+
+def test_stateless_brokers_do_not_replace_a_running_statefulset(release, tmp_path):
+    with installed(release, tmp_path) as options:
+        result = helm("template", "aquifer", *options, broker=BROKERS | {"stateless": True})
+    assert result.returncode != 0
+    assert "statelessBroker.enabled=true" in result.stderr
