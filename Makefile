@@ -96,7 +96,7 @@ demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
-demo-diskless: setup ## Compare a classic and a diskless topic in three zones: traffic, latency, cost (INPUT=FILE)
+demo-diskless: setup ## Compare classic, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
 up: setup ## Start a local cluster in the background (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
 	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))

@@ -88,7 +88,11 @@ def test_a_viewer_changes_nothing_and_receives_no_stored_bytes():
 def test_a_coordinator_reaches_only_its_journal_and_transaction_states():
     allowed = [name for name in METHODS if Role.COORDINATOR in RULES[name].roles]
     others = [name for name in allowed if not re.match(r"/grpc\.|.*\.Journal", name)]
-    assert {METHODS[name].name for name in others} <= {"GetTransaction", "ReportClock"}
+    assert {METHODS[name].name for name in others} <= {
+        "GetTransaction",
+        "DescribeClocks",
+        "ReportClock",
+    }
 
 
 def test_deletions_and_operator_only_calls_are_audited():

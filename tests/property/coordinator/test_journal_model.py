@@ -15,6 +15,6 @@ def test_the_rules_keep_every_acknowledged_entry_and_let_its_file_go():
 @pytest.mark.parametrize("mutant", Mutant)
 def test_a_weakened_rule_loses_or_repeats_an_entry(mutant):
     # A former owner's rounds do harm only in a second rebuild.
-    bounds = Bounds(0, 2) if mutant is Mutant.ONE_GENERATION else Bounds(1, 1)
+    bounds = Bounds(1, 2) if mutant is Mutant.ONE_GENERATION else Bounds(1, 1)
 
     assert Model(bounds, mutant).explore()[1]

@@ -97,8 +97,8 @@ async def test_a_batch_waits_for_its_predecessor_at_another_broker(world):
     ("state", "code"),
     [
         (ONGOING, Code.NONE),
-        (None, Code.TRANSACTION_ABORTABLE),
-        (InvalidRequestError("the id has a NUL"), Code.TRANSACTION_ABORTABLE),
+        (None, Code.INVALID_PRODUCER_ID_MAPPING),
+        (InvalidRequestError("the id has a NUL"), Code.INVALID_PRODUCER_ID_MAPPING),
         (replace(ONGOING, partitions=frozenset()), Code.TRANSACTION_ABORTABLE),
         (replace(ONGOING, phase=TransactionPhase.PREPARE_ABORT), Code.TRANSACTION_ABORTABLE),
         (replace(ONGOING, producer=ProducerIdentity(1, 1)), Code.INVALID_PRODUCER_EPOCH),
@@ -118,7 +118,7 @@ async def test_a_transaction_begins_only_if_its_coordinator_will_end_it(world, s
 async def test_a_transaction_is_read_once_and_needs_its_id(world):
     """DL-59"""
     owner, world.transactions["x"] = await world.start(), ONGOING
-    assert await outcomes(owner, transactional()) == [(Code.TRANSACTION_ABORTABLE, -1)]
+    assert await outcomes(owner, transactional()) == [(Code.INVALID_PRODUCER_ID_MAPPING, -1)]
 
     for sequence in (0, 2):
         results = await outcomes(owner, *map(transactional, (sequence, sequence + 1)), ids={1: "x"})
@@ -138,6 +138,7 @@ async def test_a_marker_that_overtakes_the_check_makes_it_count_for_nothing(worl
         return ONGOING
 
     world.transaction = end_meanwhile
+    world.transactions["x"] = replace(ONGOING, phase=TransactionPhase.PREPARE_ABORT)
 
     assert await outcomes(owner, batch, ids={1: "x"}) == [(Code.EARLY, -1)]
     assert await outcomes(owner, batch, ids={1: "x"}) == [(Code.TRANSACTION_ABORTABLE, -1)]

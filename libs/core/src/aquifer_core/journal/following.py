@@ -20,7 +20,7 @@ class Position(NamedTuple):
     Attributes:
         offset: Its end.
         version: Of the last update that it applied; -1 asks for one at once.
-        bounds: Only from the home, whose proposals they are.
+        bounds: What it proposes: a log start, and from the home also the epoch and the released offset.
     """
 
     key: LogKey

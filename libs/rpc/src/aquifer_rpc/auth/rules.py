@@ -162,7 +162,7 @@ _SERVICES: Final = {
         "Heartbeat": Rule(_BROKER),
         "UnregisterBroker": Rule(_BROKER, audited=True),
         "RemoveBroker": Rule(_BROKER | _OPERATOR, audited=True),
-        "DescribeClocks": Rule(_ANY),
+        "DescribeClocks": Rule(_ALL),
         "ReportClock": Rule(_BROKER | _COORDINATOR | _MANAGER),
         "CreateTopics": Rule(_BROKER | _OPERATOR, audited=True),
         "DeleteTopics": Rule(_BROKER | _OPERATOR, audited=True),
