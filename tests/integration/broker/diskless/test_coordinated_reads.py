@@ -242,6 +242,26 @@ async def test_a_lagging_copy_catches_up_before_it_states_an_offset(topic, updat
         assert [each.producer_id for each in active.active_producers] == [7]
 
 
+async def test_a_fetch_waits_for_what_its_broker_acknowledged_but_not_forever(
+    topic, updates_flow, monkeypatch
+):
+    home, _ = await topic.create()
+    await write(home, 2)
+    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 60)
+    assert (await home.fetch(0)).high_watermark == 2
+    updates_flow.clear()
+    await write(home, 3)
+    fetch = asyncio.create_task(home.fetch(0))
+    assert not (await asyncio.wait([fetch], timeout=0.2))[0]
+    updates_flow.set()
+    assert (await fetch).high_watermark == 5
+
+    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 0.01)
+    updates_flow.clear()
+    await write(home, 1)
+    assert (await home.fetch(0)).high_watermark == 5
+
+
 async def test_a_request_for_many_partitions_asks_the_coordinator_once(topic, monkeypatch):
     _, guest = await topic.create(partitions=12)
     calls = []

@@ -134,7 +134,9 @@ class DisklessComponents:
                 node_id=node_id,
                 view=view,
                 store=coordinated.store,
-                committer=CoordinatorCommitter(coordinated.client, tasks),
+                committer=CoordinatorCommitter(
+                    coordinated.client, tasks, self._copies.note_acknowledged
+                ),
                 tasks=tasks,
                 on_stored=partial(_remember, reader),
             )

@@ -94,8 +94,15 @@ class CoordinatorCommitter:
     After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
     """
 
-    def __init__(self, client: CoordinatorClient, tasks: BackgroundTasks) -> None:
+    def __init__(
+        self,
+        client: CoordinatorClient,
+        tasks: BackgroundTasks,
+        on_committed: Callable[[LogKey, int], None],
+    ) -> None:
+        """`on_committed` gets the offset after each committed batch."""
         self._client = client
+        self._on_committed = on_committed
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Coordinates, _Pending] = {}
@@ -258,6 +265,8 @@ class CoordinatorCommitter:
     def _note_result(self, pending: _Pending, result: Result) -> None:
         if result.error_code == Code.NONE:
             produced(pending.topic, pending.stored.size_bytes)
+            end_offset = result.base_offset + pending.batch.last_offset_delta + 1
+            self._on_committed(pending.commit.key, end_offset)
             if self._unverified:
                 self._unverified.pop(pending.producer, None)
         elif result.error_code == Code.TRANSACTION_ABORTABLE:

@@ -28,6 +28,7 @@ from aquifer_broker.replication.partition import Partition
 logger = structlog.get_logger(__name__)
 
 _CATCH_UP_S: Final = 5.0
+_ACKNOWLEDGED_S: Final = 1.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
 _RESTARTS: Final = 32
@@ -81,6 +82,25 @@ class Copies:
                 for check in checks.values():
                     await self._progress.wait_until(check)
         return {each for key, each in keys.items() if key not in checks or not checks[key]()}
+
+    def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
+        """Call before a producer is told of its batch, whose entry may reach the copy later."""
+        if (copy := self._copies.get(key)) is not None:
+            diskless = copy.log.diskless
+            diskless.acknowledged_end = max(diskless.acknowledged_end, end_offset)
+
+    async def await_acknowledged(self, copy: Copy) -> None:
+        """See `JournalLink`."""
+        end_offset = copy.log.diskless.acknowledged_end
+        try:
+            async with asyncio.timeout(_ACKNOWLEDGED_S):
+                await self._progress.wait_until(
+                    lambda: copy.log.high_watermark >= end_offset or copy.is_closed
+                )
+        except TimeoutError:
+            # Updates have stopped. Copies serve what they have, without a wait for each.
+            for each in self._copies.values():
+                each.log.diskless.acknowledged_end = 0
 
     async def await_mirror(self, copy: Copy) -> None:
         """See `JournalLink`."""
@@ -227,6 +247,9 @@ class _Link:
 
     async def catch_up(self) -> None:
         await self.copies.catch_up_one(self.copy)
+
+    async def await_acknowledged(self) -> None:
+        await self.copies.await_acknowledged(self.copy)
 
     async def await_mirror(self) -> None:
         await self.copies.await_mirror(self.copy)

@@ -144,6 +144,9 @@ class FetchPass:
                 self.unsure.append(read)
             return read
         read.hosted = hosted
+        diskless = hosted.log.diskless
+        if diskless.journal and diskless.acknowledged_end > hosted.log.high_watermark:
+            await diskless.journal.await_acknowledged()
         try:
             read.leader_epoch = hosted.leader_epoch
             read.offsets = hosted.log.offsets

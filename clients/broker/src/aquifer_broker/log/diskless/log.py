@@ -36,7 +36,10 @@ class RecordSource(Protocol):
 
 
 class JournalLink(Protocol):
-    """Connects a copy to the coordinator that orders its batches. All methods raise `UnavailableError`."""
+    """Connects a copy to the coordinator that orders its batches. A method that cannot keep its promise raises `UnavailableError`."""
+
+    async def await_acknowledged(self) -> None:
+        """Waits, but only briefly, for the copy to reach `acknowledged_end`."""
 
     async def catch_up(self) -> None:
         """Returns once the copy has every record that was acknowledged before the call."""
@@ -55,6 +58,7 @@ class DisklessLog:
         source: Set when the partition is hosted by a broker with access to WAL files.
         recorded_start: The log start offset that the metadata service is known to have.
         journal: Set if the log is a copy of a coordinated partition.
+        acknowledged_end: How far the copy must get to hold what this broker has acknowledged to producers.
         is_ready: The copy has reached the journal's end once.
         joined_epoch: The leader epoch that the journal has recorded and this copy has reached.
     """
@@ -63,6 +67,7 @@ class DisklessLog:
         self.source: RecordSource | None = None
         self.recorded_start = 0
         self.journal: JournalLink | None = None
+        self.acknowledged_end = 0
         self.is_ready = False
         self.joined_epoch = -1
         self._state = state
