@@ -33,7 +33,10 @@ _DOWNLOAD_BYTES: Final = 4 << 20
 _DOWNLOAD_BATCHES: Final = 256
 _MEMORY_BYTES: Final = 32 << 20
 _RETRY_S: Final = 1.0
+# Lets the file's other partitions be acknowledged first. A consumer does not wait for either delay.
 _FOLLOW_DELAY_S: Final = 0.05
+_FEW_BYTES_DELAY_S: Final = 2.0
+_FEW_BYTES: Final = 32 << 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,8 +53,8 @@ class MaterialiserResources:
 class Materialiser:
     """Implements `RecordSource` for one partition.
 
-    Followers download on demand. The leader, which will tier the records, downloads them as soon
-    as they are committed, while the file is still in the memory of its zone's storage service.
+    Followers download on demand. The leader, which will tier the records, downloads them soon
+    after they are committed, while the file is still in the memory of its zone's storage service.
     """
 
     def __init__(self, partition: Partition, shared: MaterialiserResources) -> None:
@@ -63,16 +66,23 @@ class Materialiser:
         self._followed_offset = self._log.log_end_offset
         self._log_bytes = self._log.size_bytes
         self._is_following = False
+        self._timer: asyncio.TimerHandle | None = None
         partition.subscribe(self._on_moved)
 
     def prepare(
         self, segment: DisklessSegment, batches: range, reach_bytes: int = 0
     ) -> asyncio.Future[None] | None:
-        gap = self._shared.cache.missing(segment, batches)
-        is_needed = gap.start in segment.limited(batches, reach_bytes)
-        if not is_needed or (segment, gap.start) in self._failures:
+        cache = self._shared.cache
+        if not (gap := cache.missing(segment, batches)):
+            return None
+        needed = segment.limited(batches, reach_bytes)
+        if gap.start not in needed or (segment, gap.start) in self._failures:
             return None
         if segment not in self._fills:
+            if self._fill_from_uploads(segment, gap):
+                gap = cache.missing(segment, batches)
+                if gap.start not in needed:
+                    return None
             self._fills[segment] = self._shared.tasks.start(self._fill(segment, gap))
         return self._fills[segment]
 
@@ -94,30 +104,74 @@ class Materialiser:
         self._log_bytes, high_watermark = log.size_bytes, log.high_watermark
         if not (log.diskless.segments and self._partition.is_leader and cache.has_room):
             self._followed_offset = high_watermark
-        elif not self._is_following and self._followed_offset < high_watermark:
+        elif self._followed_offset < high_watermark and not self._is_following:
+            self._schedule_follow()
+
+    def _schedule_follow(self) -> None:
+        """Partitions with few new bytes wait for the same moment, and then share their reads of each file."""
+        loop, log = asyncio.get_running_loop(), self._log
+        located = log.diskless.locate(self._followed_offset, FetchIsolation.HIGH_WATERMARK)
+        if (
+            located is None
+            or located[0].segment.base_offset != log.active_base_offset
+            or located[0].size_of(located[1]) >= _FEW_BYTES
+        ):
+            if self._timer is not None:
+                self._timer.cancel()
             self._is_following = True
-            self._shared.tasks.start(self._follow())
+            self._timer = loop.call_later(_FOLLOW_DELAY_S, self._start_following)
+        elif self._timer is None:
+            due_s = (loop.time() // _FEW_BYTES_DELAY_S + 1) * _FEW_BYTES_DELAY_S
+            self._timer = loop.call_at(due_s, self._start_following)
+
+    def _start_following(self) -> None:
+        self._timer, self._is_following = None, True
+        self._shared.tasks.start(self._follow())
 
     async def _follow(self) -> None:
-        log = self._log
+        log, cache = self._log, self._shared.cache
         try:
-            # Lets the file's other partitions be acknowledged first. A consumer does not wait for this.
-            await asyncio.sleep(_FOLLOW_DELAY_S)
             while located := log.diskless.locate(
                 self._followed_offset, FetchIsolation.HIGH_WATERMARK
             ):
                 segment, batches = located
-                gap = self._shared.cache.missing(segment, batches)
-                if batches and not gap:
-                    self._followed_offset = segment.offsets[batches.stop]
-                elif gap and (fill := self.prepare(segment, gap)) is not None:
-                    # A full cache may evict a download at once, so each round must advance.
-                    await asyncio.shield(fill)
-                    self._followed_offset = segment.offsets[gap.start + 1]
-                else:
+                if not batches:
                     break
+                if not (gap := cache.missing(segment, batches)):
+                    self._followed_offset = segment.offsets[batches.stop]
+                    continue
+                if (segment, gap.start) in self._failures:
+                    break
+                if (fill := self.prepare(segment, gap)) is not None:
+                    await asyncio.shield(fill)
+                # A full cache may evict a download at once, so each round must advance.
+                self._followed_offset = segment.offsets[gap.start + 1]
         finally:
             self._followed_offset, self._is_following = log.high_watermark, False
+
+    def _fill_from_uploads(self, segment: DisklessSegment, gap: range) -> bool:
+        """Caches the leading batches that this broker has uploaded lately. That needs no task, and a fetch no second pass."""
+        cache, uploads = self._shared.cache, []
+        gap = segment.limited(gap[:_DOWNLOAD_BATCHES], min(_DOWNLOAD_BYTES, cache.max_file_bytes))
+        for file in segment.files[gap.start : gap.stop]:
+            if (upload := {} if file is None else self._shared.reader.remembered(file)) is None:
+                break
+            uploads.append(upload)
+        if not (gap := gap[: len(uploads)]):
+            return False
+        data = bytearray()
+        try:
+            entries = self._log.diskless.placeholders(segment, gap)
+            for entry, upload in zip(entries, uploads, strict=True):
+                if entry.is_control:
+                    data += entry.data
+                else:
+                    append_materialised(data, entry, upload[coordinates_of(entry).position])
+        except AquiferError:
+            # A download meets the same error, and reports it.
+            return False
+        cache.write(segment, gap, data)
+        return True
 
     async def _fill(self, segment: DisklessSegment, gap: range) -> None:
         cache = self._shared.cache

@@ -36,11 +36,15 @@ class WalReader:
         if _weight(batches) <= self._recent.maxsize:
             self._recent[file] = batches
 
+    def remembered(self, file: WalFileId) -> Mapping[int, Buffer] | None:
+        """The batches of a recent upload, by position."""
+        return self._recent.get(file)
+
     def read(self, stored: Coordinates) -> asyncio.Future[Buffer]:
         """The bytes of one batch. Fails as `WalStore.read` does, or with `TimeoutError`."""
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Buffer] = loop.create_future()
-        if (batches := self._recent.get(stored.file)) is not None:
+        if (batches := self.remembered(stored.file)) is not None:
             result.set_result(batches[stored.position])
             return result
         if not self._queued:

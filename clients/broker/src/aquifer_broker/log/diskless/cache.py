@@ -25,6 +25,7 @@ _MIN_FILES: Final = 16
 _MAX_RESERVE_BYTES: Final = 1 << 30
 _MIN_FREE_INODES: Final = 1024
 _MEMORY_BYTES: Final = 32 << 20
+_GATHER_BYTES: Final = 64 << 10
 _CHECK_EVERY_BYTES: Final = 256 << 10
 
 
@@ -43,7 +44,8 @@ class SegmentCache:
     A file may start at any batch, so that reading a segment's tail does not download its head. No descriptor stays open.
 
     The disk belongs to the logs. Of the space that they leave, the cache keeps a reserve free and takes at most half of the rest.
-    Batches that the disk cannot take are held in memory, long enough for the reads that wait for them.
+    Memory holds the batches that the disk cannot take, long enough for the reads that wait for them. It also gathers small ones, which
+    would otherwise cost several system calls each.
 
     Attributes:
         size_bytes: Of the files.
@@ -55,6 +57,7 @@ class SegmentCache:
         self.max_file_bytes = min(_MAX_FILE_BYTES, capacity_bytes // _MIN_FILES)
         self._capacity_bytes = capacity_bytes
         self._limit_bytes = capacity_bytes
+        self._gather_bytes = min(_GATHER_BYTES, capacity_bytes >> 12)
         self._runs: dict[DisklessSegment, list[_Run]] = {}
         self._files: OrderedDict[_Run, LogFile] = OrderedDict()
         self._in_memory: OrderedDict[_Run, bytes] = OrderedDict()
@@ -123,24 +126,22 @@ class SegmentCache:
         return None
 
     def write(self, source: DisklessSegment, batches: range, data: Buffer) -> None:
-        """Stores batches that are not cached. After a disk error the files are deleted, leaving the space to the logs."""
-        self.give_way()
-        if len(data) <= self._limit_bytes:
-            self._shrink_to(self._limit_bytes - len(data))
-            try:
-                self._write_file(source, batches, data)
-            except (OSError, TooManyOpenFilesError) as error:
-                if not self._is_failing:
-                    logger.error(
-                        "diskless_cache_failed", path=str(self.directory), error=str(error)
-                    )
-                self._is_failing = True
-                self._shrink_to(-1)
-            else:
-                self._is_failing = False
-                return
+        """Stores batches that are not cached."""
+        before = self._run_of(source, batches.start - 1)
+        if (
+            before
+            and isinstance(before.content, bytes)
+            and len(before.content) < self._gather_bytes
+        ):
+            self._evict(before)
+            batches, data = range(before.batches.start, batches.stop), before.content + data
+        if len(data) >= self._gather_bytes and self._try_disk(source, batches, data):
+            return
         while self._in_memory and self._memory_bytes + len(data) > _MEMORY_BYTES:
-            self._evict(next(iter(self._in_memory)))
+            oldest, content = next(iter(self._in_memory.items()))
+            self._evict(oldest)
+            if len(content) < self._gather_bytes:
+                self._try_disk(oldest.source, oldest.batches, content)
         content = bytes(data)
         self._in_memory[self._add(source, batches, content)] = content
         self._memory_bytes += len(content)
@@ -150,6 +151,23 @@ class SegmentCache:
         for run in (*self._files, *self._in_memory):
             if run.source not in sources:
                 self._evict(run)
+
+    def _try_disk(self, source: DisklessSegment, batches: range, data: Buffer) -> bool:
+        """After a disk error the files are deleted, leaving the space to the logs."""
+        self.give_way()
+        if len(data) > self._limit_bytes:
+            return False
+        self._shrink_to(self._limit_bytes - len(data))
+        try:
+            self._write_file(source, batches, data)
+        except (OSError, TooManyOpenFilesError) as error:
+            if not self._is_failing:
+                logger.error("diskless_cache_failed", path=str(self.directory), error=str(error))
+            self._is_failing = True
+            self._shrink_to(-1)
+        else:
+            self._is_failing = False
+        return not self._is_failing
 
     def _share_of_disk(self) -> int:
         try:
