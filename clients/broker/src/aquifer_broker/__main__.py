@@ -15,6 +15,7 @@ from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_core.text.escaping import one_line
 from aquifer_core.text.redaction import HIDDEN
 from aquifer_rpc.process.allocator import keep_freed_memory
+from aquifer_rpc.process.gc_tuning import collecting_at_intervals
 from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
 from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
 from aquifer_rpc.telemetry.setup import telemetry
@@ -109,7 +110,8 @@ async def _serve(config: BrokerConfig) -> None:
             # A full garbage collection blocks all requests for tens of milliseconds.
             gc.collect()
             gc.freeze()
-            await node.stopping.wait()
+            with collecting_at_intervals():
+                await node.stopping.wait()
         if node.database_replaced:
             raise InvalidConfigurationError(DATABASE_REPLACED)
         if node.superseded:

@@ -1,10 +1,16 @@
 """Tuning of the cyclic garbage collector."""
 
 import gc
+import weakref
 from collections.abc import Iterator
 
 import pytest
-from aquifer_rpc.process.gc_tuning import collect_less_often, spare_what_was_loaded
+from aquifer_rpc.process.gc_tuning import (
+    collect_less_often,
+    collecting_at_intervals,
+    spare_what_was_loaded,
+)
+from fixtures.polling import eventually
 
 
 @pytest.fixture(autouse=True)
@@ -36,3 +42,18 @@ def test_young_generation_threshold_is_raised() -> None:
     collect_less_often()
     collect_less_often()
     assert gc.get_threshold() == (20_000, *older)
+
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+
+async def test_collections_pause_for_an_interval_and_then_find_the_garbage() -> None:
+    usual = gc.get_threshold()
+    with collecting_at_intervals(0.05):
+        gc.collect()
+        garbage = [weakref.ref(Cycle()) for _ in range(5_000)]
+        assert all(each() for each in garbage)
+        await eventually(lambda: Cycle() and not garbage[0]())
+    assert gc.get_threshold() == usual

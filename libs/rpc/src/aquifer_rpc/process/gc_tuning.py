@@ -1,9 +1,13 @@
 """Tunes Python's garbage collector to skip long-lived objects."""
 
+import asyncio
 import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 _YOUNG_OBJECTS: Final = 20_000
+_BURST_OBJECTS: Final = 200_000
 
 
 def spare_what_was_loaded() -> None:
@@ -21,3 +25,31 @@ def collect_less_often() -> None:
     time. Unsuitable if objects hold large buffers, since cycles would keep that memory longer. Idempotent.
     """
     gc.set_threshold(_YOUNG_OBJECTS, *gc.get_threshold()[1:])
+
+
+@contextmanager
+def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
+    """Allows one collection per interval, unless objects pile up. Enter it on the event loop.
+
+    For processes whose requests have thousands of objects and large buffers. With the default thresholds, scanning those in flight took a
+    quarter of a busy broker's CPU time. A higher threshold alone would let cycles keep their buffers for any length of time.
+    """
+    loop, usual = asyncio.get_running_loop(), gc.get_threshold()
+
+    def pause(phase: str, _info: dict[str, int]) -> None:
+        if phase == "stop":
+            gc.set_threshold(_BURST_OBJECTS, *usual[1:])
+
+    def allow() -> None:
+        nonlocal timer
+        gc.set_threshold(*usual)
+        timer = loop.call_later(interval_s, allow)
+
+    timer = loop.call_later(interval_s, allow)
+    gc.callbacks.append(pause)
+    try:
+        yield
+    finally:
+        timer.cancel()
+        gc.callbacks.remove(pause)
+        gc.set_threshold(*usual)
