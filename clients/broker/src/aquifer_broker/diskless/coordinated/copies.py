@@ -50,6 +50,7 @@ class Copies:
         self._tasks = tasks
         self._copies: dict[LogKey, Copy] = {}
         self._paused: set[Copy] = set()
+        self._behind: set[Copy] = set()
         self._restarts = asyncio.Semaphore(_RESTARTS)
         self._progress = LogWaiters()
         self._session = FollowSession(client, self._position_of, self._doubt_all)
@@ -88,19 +89,24 @@ class Copies:
         if (copy := self._copies.get(key)) is not None:
             diskless = copy.log.diskless
             diskless.acknowledged_end = max(diskless.acknowledged_end, end_offset)
+            self._behind.add(copy)
 
-    async def await_acknowledged(self, copy: Copy) -> None:
+    async def await_acknowledged(self) -> None:
         """See `JournalLink`."""
-        end_offset = copy.log.diskless.acknowledged_end
+        ends = {each: each.log.diskless.acknowledged_end for each in self._behind}
         try:
             async with asyncio.timeout(_ACKNOWLEDGED_S):
                 await self._progress.wait_until(
-                    lambda: copy.log.high_watermark >= end_offset or copy.is_closed
+                    lambda: all(
+                        each.log.high_watermark >= end or each.is_closed
+                        for each, end in ends.items()
+                    )
                 )
         except TimeoutError:
-            # Updates have stopped. Copies serve what they have, without a wait for each.
-            for each in self._copies.values():
+            # Updates have stopped, and later fetches get what the copies have.
+            for each in ends:
                 each.log.diskless.acknowledged_end = 0
+            self._behind -= ends.keys()
 
     async def await_mirror(self, copy: Copy) -> None:
         """See `JournalLink`."""
@@ -148,6 +154,7 @@ class Copies:
         copy = self._copies.pop(log_key(partition.topic_id, partition.partition), None)
         if copy is not None:
             copy.is_closed = True
+            self._behind.discard(copy)
             self._tell(copy.key)
             self._progress.wake()
 
@@ -190,6 +197,7 @@ class Copies:
             copy = self._copies.get(update.key)
             if copy is not None and copy not in self._paused:
                 await self._apply(copy, update)
+        self._behind = {each for each in self._behind if each.log.diskless.journal_if_behind}
         self._progress.wake()
         self._follower.wake()
 
@@ -249,7 +257,7 @@ class _Link:
         await self.copies.catch_up_one(self.copy)
 
     async def await_acknowledged(self) -> None:
-        await self.copies.await_acknowledged(self.copy)
+        await self.copies.await_acknowledged()
 
     async def await_mirror(self) -> None:
         await self.copies.await_mirror(self.copy)

@@ -121,6 +121,7 @@ class FetchPass:
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
         self.unsure: list[PartitionRead] = []
+        self._has_waited = False
         self._has_zone = has_zone
         self._listener = listener
 
@@ -144,9 +145,9 @@ class FetchPass:
                 self.unsure.append(read)
             return read
         read.hosted = hosted
-        diskless = hosted.log.diskless
-        if diskless.journal and diskless.acknowledged_end > hosted.log.high_watermark:
-            await diskless.journal.await_acknowledged()
+        if not self._has_waited and (journal := hosted.log.diskless.journal_if_behind):
+            self._has_waited = True
+            await journal.await_acknowledged()
         try:
             read.leader_epoch = hosted.leader_epoch
             read.offsets = hosted.log.offsets
@@ -159,15 +160,16 @@ class FetchPass:
         except Exception:
             logger.exception("read_failed", partition=str(target.topic))
             read.error = ErrorCode.unknown_server_error
-        is_misplaced = read.diverging or read.error is ErrorCode.offset_out_of_range
-        if not is_misplaced:
-            return read
+        if read.diverging or read.error is ErrorCode.offset_out_of_range:
+            await self._doubt(read, hosted)
+        return read
+
+    async def _doubt(self, read: PartitionRead, hosted: Partition) -> None:
         if hosted.log.config.is_coordinated:
             self.unsure.append(read)
-        elif not hosted.is_leader and not await self._leader_agrees(hosted, target):
+        elif not hosted.is_leader and not await self._leader_agrees(hosted, read.target):
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
             read.diverging, read.error = None, ErrorCode.not_leader_or_follower
-        return read
 
     def _is_coordinated(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None

@@ -39,7 +39,7 @@ class JournalLink(Protocol):
     """Connects a copy to the coordinator that orders its batches. A method that cannot keep its promise raises `UnavailableError`."""
 
     async def await_acknowledged(self) -> None:
-        """Waits, but only briefly, for the copy to reach `acknowledged_end`."""
+        """Waits, but only briefly, for all copies of this broker to reach their present `acknowledged_end`."""
 
     async def catch_up(self) -> None:
         """Returns once the copy has every record that was acknowledged before the call."""
@@ -77,6 +77,11 @@ class DisklessLog:
     def segments(self) -> Collection[DisklessSegment]:
         """The segments that hold placeholders, oldest first."""
         return self._state.segments.diskless.values()
+
+    @property
+    def journal_if_behind(self) -> JournalLink | None:
+        """Set while a copy is short of `acknowledged_end`."""
+        return self.journal if self.acknowledged_end > self._state.high_watermark else None
 
     @property
     def floor(self) -> int:
