@@ -73,6 +73,10 @@ class TopicIdPartition:
         if self.partition < 0:
             raise InvalidRequestError(f"partition {self.partition} of {self.topic!r} is negative")
 
+    def __hash__(self) -> int:
+        # Faster than the generated method, which calls that of the id.
+        return hash((self.topic_id.raw, self.partition))
+
     def __str__(self) -> str:
         return f"{self.topic_id}:{self.topic}-{self.partition}"
 

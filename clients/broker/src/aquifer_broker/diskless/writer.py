@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
@@ -59,10 +59,16 @@ class _Entry:
     request: WriteRequest
     result: asyncio.Future[CommitResult]
     sequence: int
-    timer: asyncio.TimerHandle | None = None
     placeholder: RecordBatch | None = None
     sent: Coordinates | None = None
     stored_s: float = 0.0
+
+
+class _Deadline(NamedTuple):
+    """The batches of a request share a timer."""
+
+    timer: asyncio.TimerHandle
+    entries: dict[_Entry, None]
 
 
 _Gathered = Sequence[tuple[_Entry, RecordBatch]]
@@ -97,6 +103,7 @@ class WalWriter:
         # A restored database can repeat both epochs of a file id.
         self._sequences = itertools.count(secrets.randbits(62))
         self._streams: dict[_StreamKey, dict[_Entry, None]] = {}
+        self._deadlines: dict[float, _Deadline] = {}
         # The lowest sequence that an idempotent producer has to retry.
         self._failed: TTLCache[_StreamKey, int] = TTLCache(
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
@@ -127,7 +134,10 @@ class WalWriter:
             _set_result(entry, refusal)
             return entry.result
         self._streams.setdefault(entry.key, {})[entry] = None
-        entry.timer = self._loop.call_at(request.deadline_s, self._complete, entry, _TIMED_OUT)
+        if (deadline := self._deadlines.get(request.deadline_s)) is None:
+            timer = self._loop.call_at(request.deadline_s, self._time_out, request.deadline_s)
+            deadline = self._deadlines[request.deadline_s] = _Deadline(timer, {})
+        deadline.entries[entry] = None
         if self._gathered and self._gathered_bytes + batch.size_bytes > self._file_bytes:
             self._close_file()
         if not self._gathered:
@@ -257,12 +267,17 @@ class WalWriter:
             on_result = partial(self._complete, entry)
             self._committer.commit(entry.key[0], *ready[entry], entry.request.options, on_result)
 
+    def _time_out(self, deadline_s: float) -> None:
+        for entry in tuple(self._deadlines[deadline_s].entries):
+            self._complete(entry, _TIMED_OUT)
+
     def _complete(self, entry: _Entry, result: CommitResult) -> None:
         if entry.result.done():
             return
         if result.error is ErrorCode.none:
             telemetry.record_stage("commit", self._loop.time() - entry.stored_s)
-            self._failed.pop(entry.key, None)
+            if entry.key in self._failed:
+                self._failed.pop(entry.key, None)
         else:
             self._note_failure(entry, result)
             stream = list(self._streams[entry.key])
@@ -287,8 +302,10 @@ class WalWriter:
         del stream[entry]
         if not stream:
             del self._streams[entry.key]
-        if entry.timer is not None:
-            entry.timer.cancel()
+        deadline = self._deadlines[entry.request.deadline_s]
+        del deadline.entries[entry]
+        if not deadline.entries:
+            self._deadlines.pop(entry.request.deadline_s).timer.cancel()
         if entry.sent is not None:
             self._committer.abandon(entry.sent)
         self.buffer.release(_ENTRY_BYTES)

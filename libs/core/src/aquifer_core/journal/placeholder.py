@@ -24,7 +24,6 @@ from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     patch_header,
     patch_max_timestamp_and_type,
-    rebuild_batch,
     validate_crc,
 )
 
@@ -47,9 +46,14 @@ _CHECKED_ATTRIBUTES: Final = (
     PLACEHOLDER_MASK | CODEC_MASK | CONTROL_MASK | DELETE_HORIZON_MASK | TIMESTAMP_TYPE_MASK
 )
 _WHOLE: Final = struct.Struct(f"{BATCH_HEADER.format}{len(_PREFIX)}s{_COORDINATES.format[1:]}c")
+_FILE: Final = struct.Struct(">qiqq")
+_FILE_AND_PLACE: Final = struct.Struct(f">{_FILE.size}sIII")
 
-# The indexes of all partitions share one object per file.
-_file_id: Final = lru_cache(maxsize=1 << 14)(WalFileId)
+
+@lru_cache(maxsize=1 << 14)
+def _file_id(encoded: bytes) -> WalFileId:
+    """The indexes of all partitions share one object per file."""
+    return WalFileId(*_FILE.unpack(encoded))
 
 
 class Coordinates(NamedTuple):
@@ -67,8 +71,8 @@ class Coordinates(NamedTuple):
     @classmethod
     def decode(cls, data: Buffer, start: int = 0) -> "Coordinates":
         """Reads coordinates at a position."""
-        fields = _COORDINATES.unpack_from(data, start)
-        return cls(_file_id(*fields[:4]), *fields[4:])
+        file, position, size_bytes, crc = _FILE_AND_PLACE.unpack_from(data, start)
+        return cls(_file_id(file), position, size_bytes, crc)
 
 
 def is_placeholder(batch: RecordBatch) -> bool:
@@ -83,10 +87,10 @@ def is_placeholder(batch: RecordBatch) -> bool:
 def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> RecordBatch:
     """The placeholder of a validated client batch that is stored in a WAL file."""
     header = list(BATCH_HEADER.unpack_from(batch.data))
-    header[1] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
-    header[5] = batch.attributes & ~CODEC_MASK | PLACEHOLDER_MASK
-    record = _PREFIX + Coordinates(file, position, batch.size_bytes, batch.crc).encode() + _SUFFIX
-    return rebuild_batch(RecordBatch(BATCH_HEADER.pack(*header)), record, record_count=1)
+    record = (_PREFIX, *file, position, batch.size_bytes, header[4], _SUFFIX)
+    header[1], header[5], header[12] = _LENGTH, header[5] & ~CODEC_MASK | PLACEHOLDER_MASK, 1
+    header[4] = crc32c(_WHOLE.pack(*header, *record)[ATTRIBUTES_POSITION:])
+    return RecordBatch.with_header(_WHOLE.pack(*header, *record), tuple(header))
 
 
 def parse_placeholder(data: bytes) -> RecordBatch:

@@ -19,9 +19,8 @@ from aquifer_broker.diskless.telemetry import TRACER
 from aquifer_broker.diskless.writer import WriteRequest
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.append.validation import analyze_records
+from aquifer_broker.log.append.validation import check_append_size
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest
@@ -44,6 +43,7 @@ class DisklessWrites:
         self._client = client
         self._admission = admission
         self._request: WriteRequest | None = None
+        self._configured: tuple[TopicInfo, LogConfig] | None = None
         self._log_append_time_topics: set[str] = set()
         self._additions: dict[TopicIdPartition, asyncio.Future[CommitResult | None]] = {}
         self._results: list[asyncio.Future[CommitResult]] = []
@@ -62,9 +62,12 @@ class DisklessWrites:
                 f"broker {services.config.node_id} cannot write WAL files;"
                 " set remote.log.storage.enable=true and the storage endpoints"
             )
-        config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
+        if self._configured is None or self._configured[0] is not topic:
+            defaults = services.config.log_defaults
+            self._configured = topic, _log_config(tuple(topic.configs.items()), defaults)
+        config = self._configured[1]
         batch = await self._admission.validate(records, config)
-        analyze_records(batch, AppendOrigin.CLIENT, config, services.clock.now_ms())
+        check_append_size(batch.size_bytes, config)
         request = self._request = self._request or self._begin(body, version)
         if config.is_coordinated:
             if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:

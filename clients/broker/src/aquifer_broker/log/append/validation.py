@@ -53,8 +53,14 @@ def analyze_records(
             if origin is not AppendOrigin.REPLICATION:
                 check_batch_size(batch, config)
     size_bytes = sum(batch.size_bytes for batch in batches)
-    if origin is not AppendOrigin.REPLICATION and size_bytes > config.segment_bytes:
+    if origin is not AppendOrigin.REPLICATION:
+        check_append_size(size_bytes, config)
+    return AnalyzedRecords(batches=batches, size_bytes=size_bytes)
+
+
+def check_append_size(size_bytes: int, config: LogConfig) -> None:
+    """Raises `RecordListTooLargeError` if the bytes exceed a segment."""
+    if size_bytes > config.segment_bytes:
         raise RecordListTooLargeError(
             f"{size_bytes} bytes in one append, segment.bytes allows {config.segment_bytes}"
         )
-    return AnalyzedRecords(batches=batches, size_bytes=size_bytes)
