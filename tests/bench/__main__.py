@@ -32,6 +32,7 @@ from bench.kafka.plugin import measure as measure_kafka
 from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
+from bench.new_broker import measure as measure_new_broker
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
@@ -54,6 +55,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
     "coordinator": {"": measure_coordinator},
+    "new_broker": {"": measure_new_broker},
     "transactions": {"": measure_transactions},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
