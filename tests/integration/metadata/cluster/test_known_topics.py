@@ -7,7 +7,7 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import InvalidRequestError, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_metadata.app import running_server
@@ -107,6 +107,9 @@ async def test_deletion_can_be_undone_until_it_starts(
         assert partitions[0] in [each.topic_id_partition for each in await deletions(rlmm)]
         return
     assert again.error_reason == ""
+    # A broker may report the deletion only now.
+    with pytest.raises(InvalidStateTransitionError, match="exists"):
+        await move_deletion(rlmm, partitions[0], MARKED)
     assert await deletions(rlmm) == []
     assert await found(rlmm, partitions[0], 0, 50) == segment.segment_id
     added = builders.remote_segment(partitions[0], 100, 199, {1: 100})

@@ -77,7 +77,7 @@ DELETED_BEFORE = text("""
 SELECT delete_event_timestamp_ms IS NOT NULL FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
 """)
 
-TOPIC_CONFIGS = text("SELECT configs FROM topic WHERE topic_id = :topic_id")
+TOPIC_EXISTS = text("SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id)")
 
 MOVE_DELETION = text("""
 WITH moved AS (

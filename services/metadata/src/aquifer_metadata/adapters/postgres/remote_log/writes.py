@@ -6,7 +6,6 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from aquifer_core.capabilities.log_start import moves_log_start
-from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.errors import ErrorReason, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
@@ -249,10 +248,10 @@ async def _deletion_before(
 async def _check_may_be_marked(
     connection: AsyncConnection, metadata: RemotePartitionDeleteMetadata, values: Mapping[str, Any]
 ) -> None:
-    """A diskless topic never leaves tiering. If it exists, this is a broker's late report of a deletion that was undone."""
-    if may_have_placeholders(await connection.scalar(statements.TOPIC_CONFIGS, values) or {}):
+    """Deleting a topic or disabling its tiering marks it. If it exists unmarked, this is a broker's late report of a deletion that was undone."""
+    if await connection.scalar(statements.TOPIC_EXISTS, values):
         raise InvalidStateTransitionError(
-            f"{metadata.topic_id_partition} is diskless and exists; delete the topic instead",
+            f"{metadata.topic_id_partition} exists; delete the topic or disable its tiering instead",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,
             metadata={"from": "", "to": metadata.state.name},
         )
