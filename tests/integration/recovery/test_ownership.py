@@ -80,6 +80,10 @@ async def test_a_running_cluster_is_rehearsed_read_only_and_taken_over_once_stop
 
         await eventually(is_fenced, interval_s=0.3)
 
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+    assert await cluster.read("orders", 50) == RECORDS
+
 
 async def test_a_neighbours_newer_topic_of_the_same_name_is_left_alone(cluster, second):
     await tier(cluster, "orders")

@@ -150,7 +150,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
-        mirrors = JournalMirrors(objects, settings.key_prefix, storage.require_identity)
+        mirrors = JournalMirrors(
+            objects, settings.key_prefix, storage.require_identity, storage.require_store
+        )
         server.add(
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(manifests, takeover, mirrors),
@@ -161,6 +163,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             key_ring=ring,
             limits=limits,
             require_identity=storage.require_identity,
+            require_store=storage.require_store,
             cache_bytes=settings.wal.cache_bytes,
             max_transfers=settings.wal.max_transfers,
         )

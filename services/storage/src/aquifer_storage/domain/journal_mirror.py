@@ -20,11 +20,16 @@ class JournalMirrors:
     """Reads and writes the mirrors of all clusters under a key prefix."""
 
     def __init__(
-        self, objects: ObjectStore, key_prefix: str, require_identity: Callable[[], Awaitable[None]]
+        self,
+        objects: ObjectStore,
+        key_prefix: str,
+        require_identity: Callable[[], Awaitable[None]],
+        require_store: Callable[[], Awaitable[None]],
     ) -> None:
         self._objects = objects
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}journal/"
         self._require_identity = require_identity
+        self._require_store = require_store
 
     async def put(self, cluster_id: str, name: MirrorObject, rounds: bytes) -> None:
         """Writes an object unless it exists."""
@@ -42,7 +47,7 @@ class JournalMirrors:
 
     async def objects(self, cluster_id: str) -> AsyncIterator[MirrorObject]:
         """Lists a cluster's objects. In a wrong store that would be an empty journal."""
-        await self._require_identity()
+        await self._require_store()
         folder = self._folder(cluster_id)
         async for each in self._objects.list_objects(folder):
             if name := _NAME.fullmatch(each.key, len(folder)):

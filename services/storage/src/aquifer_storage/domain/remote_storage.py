@@ -121,6 +121,11 @@ class RemoteStorage(RemoteStorageManager):
         if self.identity is not None:
             await self.identity.require()
 
+    async def require_store(self) -> None:
+        """Call before a listing that a rebuild needs; see `StoreIdentity.require_store`."""
+        if self.identity is not None:
+            await self.identity.require_store()
+
     async def active_key_id(self) -> str | None:
         """The key that wraps new data keys; None without encryption."""
         ring = self._transforms.key_ring

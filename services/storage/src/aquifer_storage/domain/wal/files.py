@@ -61,6 +61,7 @@ class WalFiles:
         require_identity: Callable[[], Awaitable[None]],
         cache_bytes: int,
         max_transfers: int,
+        require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._writing, self._reading, self._verifying = (
             LimitedObjectStore(objects, limits, work)
@@ -69,6 +70,7 @@ class WalFiles:
         self._keys = WalKeys(key_prefix)
         self._ring = key_ring
         self._require_identity = require_identity
+        self._require_store = require_store or require_identity
         self._cache: LoadingCache[WalAddress, WalObject] = LoadingCache(cache_bytes, _weight)
         self._outlines: LRUCache[WalAddress, Outline] = LRUCache(
             _OUTLINES_BYTES, lambda outline: min(outline.memory_bytes, _OUTLINES_BYTES)
@@ -148,8 +150,8 @@ class WalFiles:
             raise
 
     async def scan(self, cluster_id: str) -> AsyncIterator[WalFile]:
-        """Lists a cluster's files, without their partitions."""
-        await self._require_identity()
+        """Lists a cluster's files, without their partitions. A rebuild does so before its database owns the cluster."""
+        await self._require_store()
         async for each in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
             if address := self._keys.parse(each.key):
                 yield WalFile(
