@@ -159,6 +159,19 @@ async def test_topics_change_after_the_manifest(cluster, lost):
     assert "would start at 0 again" in response.results[0].error_message
 
 
+async def test_a_repeat_keeps_the_successor_of_a_deleted_topic(cluster, lost):
+    _, paths = await three_rounds(lost)
+    paths[1].unlink()
+    predecessor, successor = (builders.topic_id_partition("again") for _ in range(2))
+    for partition in (predecessor, successor):
+        [stored] = await lost.upload(partition, client_batch())
+        await lost.mirrored(partition, placed(stored, 0))
+
+    for _ in range(2):
+        await cluster.json(APPLY, exit_code=1)
+        assert (await cluster.topics())["again"].topic_id == str(successor.topic_id)
+
+
 async def test_a_cluster_is_found_by_its_mirror_alone(cluster, lost):
     entries, _ = await three_rounds(lost)
     cluster.manifests()[0].unlink()
@@ -293,10 +306,11 @@ async def test_a_database_supplies_what_the_mirror_lacks(cluster, lost):
     await cluster.journal.checkpoint(lease, checkpoint)
     await cluster.journal.append(lease, lost.head, lost.order(T, *entries[1:]))
 
-    journal = (await cluster.json(APPLY, exit_code=1))["journal"]
-
-    assert ["are missing from the mirror" in each for each in journal["damage"]] == [True]
-    assert await cluster.entries() == entries
+    # The first attempt replaces the database's rounds.
+    for _ in range(2):
+        journal = (await cluster.json(APPLY, exit_code=1))["journal"]
+        assert ["are missing from the mirror" in each for each in journal["damage"]] == [True]
+        assert await cluster.entries() == entries
 
 
 async def test_a_rehearsal_writes_only_its_database(

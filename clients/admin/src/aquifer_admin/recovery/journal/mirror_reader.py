@@ -77,7 +77,7 @@ class Generation:
 
 
 async def read_journal(
-    mirror: JournalMirror, database: JournalStore | None, spool: Spool
+    mirror: JournalMirror, database: JournalStore | None, spool: Spool, *, may_write: bool
 ) -> tuple[Generation, int]:
     """Fills the spool. Returns the generation that was read, and the number of the next.
 
@@ -88,6 +88,7 @@ async def read_journal(
         mirror: The cluster's.
         database: Its journal, if it is the same cluster's. It may have rounds that were never mirrored.
         spool: An empty one.
+        may_write: Whether to mirror those rounds. A repeat needs them, and the rebuild deletes them from the database.
     """
     objects: defaultdict[int, list[MirrorObject]] = defaultdict(list)
     for name in await mirror.objects():
@@ -100,7 +101,8 @@ async def read_journal(
         found = Generation(number)
         await in_parallel(_read_object(mirror, each, found, spool) for each in objects[number])
         if database and shards and in_database == number:
-            await _read_database(database, found, spool)
+            mirrored = max((each.last_sequence for each in objects[number]), default=0)
+            await _read_database(database, found, spool, mirror if may_write else None, mirrored)
         if _is_in_force(found, {each.term for each in objects[number]}):
             break
     for missing in found.missing_rounds(deletable=False):
@@ -126,10 +128,19 @@ async def _read_object(
         found.damage.append(f"mirror object {key} is corrupt: {error.message}")
 
 
-async def _read_database(database: JournalStore, found: Generation, spool: Spool) -> None:
+async def _read_database(
+    database: JournalStore,
+    found: Generation,
+    spool: Spool,
+    mirror: JournalMirror | None,
+    mirrored: int,
+) -> None:
     try:
         async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
             async for each in rounds:
                 found.add([each], spool)
+                if mirror is not None and (sequence := each.head.sequence) > mirrored:
+                    name = MirrorObject(each.wal_epoch, ONLY_SHARD, each.term, sequence)
+                    await mirror.put(name, each.data)
     except CorruptDataError as error:
         found.damage.append(f"the journal in the database is corrupt: {error.message}")

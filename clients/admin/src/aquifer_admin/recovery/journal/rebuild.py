@@ -117,8 +117,9 @@ class _Rebuild:
         database = GrpcJournalStore(self._metadata.connection)
         shards = await database.describe()
         self._database = database if shards.cluster_id == self._cluster_id else None
+        may_write = bool(self._restore.result.version) and not self._restore.read_only
         found, self._result.generation = await read_journal(
-            self._mirror, self._database, self._spool
+            self._mirror, self._database, self._spool, may_write=may_write
         )
         self._result.damage += found.damage
         self._files = {each.id: each for each in in_order_of_arrival(await self._wal.scan())}
@@ -225,6 +226,9 @@ class _Rebuild:
         restored = set(map(_topic_of, self._known))
         named = [key for key in new if _topic_of(key) in self._names]
         named = [key for key in named if _topic_of(key) not in restored]
+        # An earlier attempt may have restored a successor.
+        contested = set(map(self._name, named))
+        named += [key for key in self._known if self._name(key) in contested]
         latest = {self._name(key): _topic_of(key) for key in sorted(named, key=self._written_ms)}
         kept = restored.union(latest.values())
         for key in new:

@@ -37,7 +37,10 @@ FROM remote_log_partition p WHERE p.topic_id = :topic_id ORDER BY p.partition FO
 """)
 
 _LOGS = text("SELECT partition, leader_epoch FROM coordinated_log WHERE topic_id = :topic_id")
-_WAS_LEFT_OUT = text("SELECT :topic_id = ANY (excluded_topic_ids) FROM cluster_recovery")
+_WAS_LEFT_OUT = text("""
+SELECT :topic_id = ANY (excluded_topic_ids) AND NOT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = :topic_id)
+FROM cluster_recovery
+""")
 
 _TAKE_BACK = text(f"""
 WITH back AS (
@@ -74,7 +77,7 @@ async def attached(
     for number, leader_epoch in logs:
         _check_log_fits(new, number, len(partitions))
         epochs[number] = max(epochs.get(number, -1), leader_epoch)
-    is_unknown = is_coordinated(new.configs) and not epochs
+    is_unknown = is_coordinated(new.configs) and not logs
     if is_unknown and await connection.scalar(_WAS_LEFT_OUT, {"topic_id": topic_id}):
         raise PreconditionError(
             f"topic id {new.topic_id} was deleted before the database was rebuilt, and its offsets"
