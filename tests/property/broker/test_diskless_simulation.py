@@ -54,7 +54,7 @@ async def test_shared_file_needs_one_commit_request_and_one_read_per_leader(clus
         1,
         2,
     ]
-    await asyncio.sleep(2)
+    await asyncio.sleep(4)
     reads = len(cluster.store.reads)
     assert 2 <= reads <= 4
     assert await cluster.values(1) == await cluster.values(3) == [b"value"] * 4

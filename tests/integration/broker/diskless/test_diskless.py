@@ -29,7 +29,9 @@ OK = ErrorCode.none
 
 
 @pytest.fixture
-async def cluster(tmp_path, request):
+async def cluster(tmp_path, request, monkeypatch):
+    # Even the few bytes of these tests go to files.
+    monkeypatch.setattr("aquifer_broker.log.diskless.cache._GATHER_BYTES", 0)
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(getattr(request, "param", 3))
         yield brokers

@@ -1,6 +1,7 @@
 """Turns a replica's committed placeholders into records, without contacting another broker."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -110,7 +111,10 @@ class Materialiser:
     def _schedule_follow(self) -> None:
         """Partitions with few new bytes wait for the same moment, and then share their reads of each file."""
         loop, log = asyncio.get_running_loop(), self._log
-        located = log.diskless.locate(self._followed_offset, FetchIsolation.HIGH_WATERMARK)
+        located = None
+        # This runs among the log's listeners. `_follow` meets the same error.
+        with suppress(AquiferError):
+            located = self._unfollowed()
         if (
             located is None
             or located[0].segment.base_offset != log.active_base_offset
@@ -124,6 +128,9 @@ class Materialiser:
             due_s = (loop.time() // _FEW_BYTES_DELAY_S + 1) * _FEW_BYTES_DELAY_S
             self._timer = loop.call_at(due_s, self._start_following)
 
+    def _unfollowed(self) -> tuple[DisklessSegment, range] | None:
+        return self._log.diskless.locate(self._followed_offset, FetchIsolation.HIGH_WATERMARK)
+
     def _start_following(self) -> None:
         self._timer, self._is_following = None, True
         self._shared.tasks.start(self._follow())
@@ -131,9 +138,7 @@ class Materialiser:
     async def _follow(self) -> None:
         log, cache = self._log, self._shared.cache
         try:
-            while located := log.diskless.locate(
-                self._followed_offset, FetchIsolation.HIGH_WATERMARK
-            ):
+            while log.is_online and self._partition.is_leader and (located := self._unfollowed()):
                 segment, batches = located
                 if not batches:
                     break

@@ -93,7 +93,7 @@ class Copies:
 
     async def await_acknowledged(self) -> None:
         """See `JournalLink`."""
-        ends = {each: each.log.diskless.acknowledged_end for each in self._behind}
+        ends = {each: each.log.diskless.acknowledged_end for each in self._behind - self._paused}
         try:
             async with asyncio.timeout(_ACKNOWLEDGED_S):
                 await self._progress.wait_until(
