@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `coordinator`, `far`, `growth`, `manager`, `metadata_topic`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `coordinator`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -64,7 +64,16 @@ AREAS: dict[str, dict[str, Measure]] = {
 }
 """The parts of each area; a part without name is the whole area."""
 LONG = frozenset(
-    {"coordinator", "metadata_topic", "far", "growth", "manager", "tracing", "transactions"}
+    {
+        "coordinator",
+        "metadata_topic",
+        "new_broker",
+        "far",
+        "growth",
+        "manager",
+        "tracing",
+        "transactions",
+    }
 )
 """Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
