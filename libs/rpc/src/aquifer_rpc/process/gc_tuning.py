@@ -35,6 +35,7 @@ def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
     quarter of a busy broker's CPU time. A higher threshold alone would let cycles keep their buffers for any length of time.
     """
     loop, usual = asyncio.get_running_loop(), gc.get_threshold()
+    timer: asyncio.TimerHandle
 
     def pause(phase: str, _info: dict[str, int]) -> None:
         if phase == "stop":
