@@ -56,7 +56,7 @@ def test_the_first_matching_certificate_name_decides(write, name, role):
     [
         (TOKEN, "NAME ROLE CREDENTIAL"),
         (f"bob,viewer,token:{TOKEN}", "separated by spaces"),
-        (f"bob {TOKEN} cert:bob", "broker, manager, operator, viewer"),
+        (f"bob {TOKEN} cert:bob", "broker, coordinator, manager, operator, viewer"),
         (f'bob viewer token:"{TOKEN}"', "no quotes"),
         ("bob viewer token:secret", "16 to 1024"),
         (f"bob viewer sha256:{TOKEN}", "64 hex digits"),
