@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_client.transaction_log import GrpcTransactionLog
 from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import (
@@ -47,6 +46,7 @@ from aquifer_rpc.cluster_convert import (
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
+from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_lag_client import GrpcGroupLag

@@ -5,6 +5,6 @@ from aquifer_core._moved import keep_importable
 keep_importable(
     __name__,
     {
-        "log_client": "aquifer_client.transaction_log",
+        "log_client": "aquifer_rpc.transaction_client",
     },
 )

@@ -10,6 +10,7 @@ from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
+
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_convert import coordination_to_pb, group_offset_to_pb
