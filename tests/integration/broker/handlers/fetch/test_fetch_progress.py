@@ -167,6 +167,8 @@ async def test_cached_records_are_returned_when_the_download_of_the_rest_stalls(
         return await download(*arguments)
 
     monkeypatch.setattr(source, "_download", stalled)
+    # As if another broker had uploaded them.
+    monkeypatch.setattr(source._shared.reader, "remembered", lambda _file: None)
     await fill(topic, 2)
     assert await answered(fetch(topic, 0, 3 * SIZE)) == [0]
     resumed.set()
