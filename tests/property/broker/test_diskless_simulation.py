@@ -6,8 +6,11 @@ import os
 import shutil
 from dataclasses import replace
 from functools import wraps
+from unittest.mock import Mock
 
 import pytest
+from aquifer_broker.diskless.messages import ProduceOptions
+from aquifer_broker.diskless.writer import WriteRequest
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_core.errors import CorruptDataError, CorruptRecordError, UnavailableError
@@ -59,6 +62,45 @@ async def test_shared_file_needs_one_commit_request_and_one_read_per_leader(clus
     assert 2 <= reads <= 4
     assert await cluster.values(1) == await cluster.values(3) == [b"value"] * 4
     assert len(cluster.store.reads) == reads
+
+
+@simulated
+async def test_tasks_timers_and_futures_do_not_grow_with_the_batches_of_a_request(
+    cluster, monkeypatch
+):
+    await cluster.open(2)
+    loop, writer = asyncio.get_running_loop(), cluster.brokers[3].diskless.writer
+    names = ("create_task", "call_at", "create_future")
+    makers = {name: Mock(wraps=getattr(loop, name)) for name in names}
+    for name, maker in makers.items():
+        monkeypatch.setattr(loop, name, maker)
+    request = WriteRequest(connection=0, options=ProduceOptions(True, 9), deadline_s=now_s() + 30)
+    batch = RecordBatch(client_batch())
+    writes = [await writer.add(cluster.topic.id_of(n % 2), batch, request) for n in range(600)]
+    await request.seal()
+    assert [each.result.base_offset for each in writes] == [n // 2 for n in range(600)]
+    assert sum(each.call_count for each in makers.values()) < 300
+
+
+@simulated
+async def test_batch_that_waits_at_the_leader_delays_no_other_of_its_file(cluster):
+    await cluster.open(2)
+    early, other = await cluster.send(3, numbered(1)), await cluster.send(3, client_batch(), 1)
+    assert (await other).base_offset == 0
+    assert not early.done()
+    assert await offsets([await cluster.send(2, numbered(0)), early]) == [0, 1]
+
+
+@simulated
+async def test_flush_of_one_partition_delays_no_other_of_its_file(cluster):
+    await cluster.open(2, configs={"flush.messages": "1"})
+    flushed = asyncio.Event()
+    cluster.log(1, 0).flush = flushed.wait
+    held, other = [await cluster.send(3, client_batch(), each) for each in (0, 1)]
+    assert (await other).base_offset == 0
+    assert not held.done()
+    flushed.set()
+    assert (await held).base_offset == 0
 
 
 @simulated

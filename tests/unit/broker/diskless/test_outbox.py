@@ -2,6 +2,7 @@
 
 from aquifer_broker.diskless.outbox import Outbox
 from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_core.errors import UnavailableError
 from fixtures.polling import eventually
 
 
@@ -18,3 +19,15 @@ async def test_a_long_queue_is_sent_in_several_requests_in_order() -> None:
     await eventually(lambda: sent)
     assert [len(each) >> 20 for each in sent] == [4, 4, 1]
     assert b"".join(sent) == b"".join(messages)
+
+
+async def test_messages_posted_together_report_one_failure() -> None:
+    causes: list[str] = []
+
+    async def send(_broker_id: int, _payload: bytes) -> None:
+        raise UnavailableError("no route")
+
+    outbox = Outbox(send, BackgroundTasks())
+    outbox.post_all(2, [bytes(1 << 20)] * 9, causes.append)
+    await eventually(lambda: causes)
+    assert causes == ["no route"]

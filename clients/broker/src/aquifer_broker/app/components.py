@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from aquifer_broker.app import parts
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.config.plugins import Plugins
+from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.lag.metrics import reporting_lag
@@ -71,6 +72,8 @@ async def start_components(
     await enter(replication)
     if remote is not None:
         diskless = await remote.start_diskless(starting, base, transactions, peers, peer_requests)
+    if diskless is not None:
+        dynamic.follow(lambda now: diskless.windows.reconfigure(now.read(DisklessSettings)))
     for loop in parts.group_loops(base, coordinators):
         await enter(loop)
     await enter(transactions.running())
@@ -97,6 +100,7 @@ async def start_components(
         remote=remote.tiering.remote_log if remote else None,
         wal=diskless.writer if diskless else None,
         coordinated_wal=diskless.coordinated_writer if diskless else None,
+        windows=diskless.windows if diskless else None,
         hot=hot,
     )
     return Components(

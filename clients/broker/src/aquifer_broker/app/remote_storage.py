@@ -74,6 +74,7 @@ class RemoteStorage:
         )
         await running.enter_async_context(diskless)
         self.tiering.broker_logs.wal_reports = diskless.reports
+        self.tiering.broker_logs.producers_behind = diskless.windows.behind
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
         return diskless

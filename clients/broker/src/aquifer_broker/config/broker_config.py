@@ -12,6 +12,7 @@ from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, definition_of
 from aquifer_broker.config.connection_keys import limited_listener, parse_connection_limits
+from aquifer_broker.config.diskless_keys import derived_diskless_values
 from aquifer_broker.config.fallbacks import with_fallbacks
 from aquifer_broker.config.group_keys import check_group_configs
 from aquifer_broker.config.listeners import (
@@ -106,7 +107,7 @@ class BrokerConfig:
         """
         given = properties
         properties, fallbacks = with_fallbacks(given)
-        values = parse_all(BROKER_DEFINITIONS, properties)
+        values = parse_all(BROKER_DEFINITIONS, properties) | derived_diskless_values(properties)
         check_stateless(values, properties)
         if values[STATELESS]:
             values["node.id"] = -1

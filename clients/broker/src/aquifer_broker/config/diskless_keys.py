@@ -1,8 +1,13 @@
 """The keys of `server.properties` for diskless topics."""
 
-from typing import Final
+from collections.abc import Container
+from typing import Any, Final
 
 from aquifer_core.config.definitions import ConfigType, at_least, between, define
+
+PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
+MAX_PUTS_PER_SECOND: Final = "diskless.wal.max.puts.per.second"
+_DEFAULT_MAX_PUTS_PER_S: Final = 25.0
 
 DISKLESS_DEFINITIONS: Final = (
     define(
@@ -13,11 +18,22 @@ DISKLESS_DEFINITIONS: Final = (
         validator=between(1, 64 << 20),
     ),
     define(
-        "diskless.wal.puts.per.second",
+        PUTS_PER_SECOND,
         ConfigType.DOUBLE,
         4.0,
-        "Rate limit for uploads of WAL files that are not full. Higher values lower latency and raise cost.",
+        "Rate limit for uploads of WAL files that are not full, while producers keep up. Higher values lower latency and raise cost."
+        f" If it is set and `{MAX_PUTS_PER_SECOND}` is not, it also limits early uploads.",
         validator=between(1, 1000),
+        dynamic=True,
+    ),
+    define(
+        MAX_PUTS_PER_SECOND,
+        ConfigType.DOUBLE,
+        None,
+        "Rate limit for all uploads of WAL files that are not full, including early ones for producers that wait for responses and"
+        f" fall behind. Unset, it is `{PUTS_PER_SECOND}` if that is set, and otherwise {_DEFAULT_MAX_PUTS_PER_S:g}.",
+        validator=between(1, 1000),
+        dynamic=True,
     ),
     define(
         "diskless.wal.buffer.bytes",
@@ -47,3 +63,10 @@ DISKLESS_DEFINITIONS: Final = (
         "Storage replicas in this broker's zone, preferred for WAL files. The storage plugin's endpoints are the default and the fallback.",
     ),
 )
+
+
+def derived_diskless_values(given: Container[str]) -> dict[str, Any]:
+    """The defaults that depend on which keys are set."""
+    if PUTS_PER_SECOND in given or MAX_PUTS_PER_SECOND in given:
+        return {}
+    return {MAX_PUTS_PER_SECOND: _DEFAULT_MAX_PUTS_PER_S}

@@ -1,15 +1,15 @@
 """The uploader's side of a commit: finds the leader and resends until there is a result."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
-from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.cluster_metadata.topology import NO_LEADER, TopicInfo
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.journal.placeholder import Coordinates, coordinates_of
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.journal.placeholder import Coordinates
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
@@ -26,6 +26,18 @@ _RESEND_S: Final = 2.0
 _BACKOFF_S: Final = 0.1
 # Later responses on the producer's connection wait behind this batch, so it fails early.
 _MAX_FAILURES: Final = 4
+_NO_LEADER: Final = CommitResult(ErrorCode.not_leader_or_follower, "the partition has no leader")
+
+
+class StoredBatch(NamedTuple):
+    """A batch in a WAL file. `predecessor` is as in `Commit`."""
+
+    partition: TopicIdPartition
+    placeholder: RecordBatch
+    coordinates: Coordinates
+    predecessor: Coordinates | None
+    options: ProduceOptions
+    on_result: Callable[[CommitResult], None]
 
 
 class Committer(Protocol):
@@ -34,26 +46,54 @@ class Committer(Protocol):
     def refusal(self) -> CommitResult | None:
         """The result of a new batch while nothing can be committed, so that it is not uploaded in vain."""
 
-    def commit(
-        self,
-        partition: TopicIdPartition,
-        placeholder: RecordBatch,
-        predecessor: Coordinates | None,
-        options: ProduceOptions,
-        on_result: Callable[[CommitResult], None],
-    ) -> None:
-        """Commits a batch at most once, after its predecessor, and calls back later."""
+    def commit(self, batches: Sequence[StoredBatch]) -> None:
+        """Commits each batch at most once, after its predecessor, and calls back later."""
 
     def abandon(self, stored: Coordinates) -> None:
         """Stops waiting for a result; the batch may still be committed. Idempotent."""
 
 
-@dataclass(slots=True)
+class Leaders:
+    """Finds the leaders of many partitions within one step of the event loop."""
+
+    __slots__ = ("_topic", "_topic_id", "_view")
+
+    def __init__(self, view: ClusterView) -> None:
+        self._view = view
+        self._topic_id: KafkaUuid | None = None
+        self._topic: TopicInfo | None = None
+
+    def of(self, partition: TopicIdPartition) -> tuple[int, int]:
+        """The leader and its epoch."""
+        if partition.topic_id is not self._topic_id:
+            self._topic_id = partition.topic_id
+            self._topic = self._view.topic_by_id(partition.topic_id)
+        info = None if self._topic is None else self._topic.partition(partition.partition)
+        return (NO_LEADER, -1) if info is None else (info.leader, info.leader_epoch)
+
+
+@dataclass(slots=True, eq=False)
 class _Pending:
-    commit: Commit
-    on_result: Callable[[CommitResult], None]
-    timer: asyncio.TimerHandle | None = None
+    batch: StoredBatch
+    resend: "_Resend | None" = None
+    leader_epoch: int = -1
+    first_leader_epoch: int = -1
     failures: int = 0
+
+    def cancel_resend(self) -> None:
+        if (resend := self.resend) is not None:
+            self.resend = None
+            del resend.batches[self]
+            if not resend.batches:
+                resend.timer.cancel()
+
+
+@dataclass(slots=True)
+class _Resend:
+    """Batches that share a timer."""
+
+    timer: asyncio.TimerHandle
+    batches: dict[_Pending, None]
 
 
 class LeaderCommitter:
@@ -69,75 +109,90 @@ class LeaderCommitter:
         """None, because leaders fail one at a time."""
         return None
 
-    def commit(
-        self,
-        partition: TopicIdPartition,
-        placeholder: RecordBatch,
-        predecessor: Coordinates | None,
-        options: ProduceOptions,
-        on_result: Callable[[CommitResult], None],
-    ) -> None:
-        stored = coordinates_of(placeholder)
-        commit = Commit(
-            partition.topic_id, partition.partition, -1, -1, placeholder, predecessor, options
-        )
-        self._pending[stored] = _Pending(commit, on_result)
-        self._send(stored)
+    def commit(self, batches: Sequence[StoredBatch]) -> None:
+        added = {each.coordinates: _Pending(each) for each in batches}
+        self._pending.update(added)
+        self._send(added.values())
 
     def abandon(self, stored: Coordinates) -> None:
-        pending = self._pending.pop(stored, None)
-        if pending is not None and pending.timer is not None:
-            pending.timer.cancel()
+        if (pending := self._pending.pop(stored, None)) is not None:
+            pending.cancel_resend()
 
     async def receive(self, _sender: int, payload: memoryview) -> bytes:
         """Handles COMMIT_RESULTS."""
+        refused = []
         for stored, result in decode_results(payload):
             if result.error is ErrorCode.not_leader_or_follower:
-                self._retry(stored, result.error, result.message)
+                refused.append((stored, result))
             else:
                 self._complete(stored, result)
+        self._retry(refused)
         return b""
 
-    def _send(self, stored: Coordinates) -> None:
-        pending = self._pending[stored]
-        commit = pending.commit
-        leader, epoch = self._leader_of(commit)
-        if leader == NO_LEADER:
-            self._retry(stored, ErrorCode.not_leader_or_follower, "the partition has no leader")
-            return
-        first_epoch = epoch if commit.first_leader_epoch < 0 else commit.first_leader_epoch
-        pending.commit = commit._replace(leader_epoch=epoch, first_leader_epoch=first_epoch)
-        on_failure = partial(self._retry, stored, ErrorCode.request_timed_out)
-        self._outbox.post(leader, encode_commit(pending.commit), on_failure)
-        self._send_later(stored, _RESEND_S)
+    def _send(self, batches: Iterable[_Pending]) -> None:
+        leaders = Leaders(self._view)
+        by_leader: dict[int, list[_Pending]] = {}
+        for each in batches:
+            leader, epoch = leaders.of(each.batch.partition)
+            by_leader.setdefault(leader, []).append(each)
+            if leader != NO_LEADER:
+                each.leader_epoch = epoch
+                if each.first_leader_epoch < 0:
+                    each.first_leader_epoch = epoch
+        leaderless = by_leader.pop(NO_LEADER, ())
+        for leader, led in by_leader.items():
+            self._outbox.post_all(leader, map(_encoded, led), partial(self._undelivered, led))
+            self._send_later(led, _RESEND_S)
+        self._retry([(each.batch.coordinates, _NO_LEADER) for each in leaderless])
 
-    def _send_later(self, stored: Coordinates, delay_s: float) -> None:
-        pending = self._pending[stored]
-        if pending.timer is not None:
-            pending.timer.cancel()
-        pending.timer = asyncio.get_running_loop().call_later(delay_s, self._send, stored)
+    def _send_later(self, batches: Sequence[_Pending], delay_s: float) -> None:
+        waiting = dict.fromkeys(batches)
+        timer = asyncio.get_running_loop().call_later(delay_s, lambda: self._send(tuple(waiting)))
+        resend = _Resend(timer, waiting)
+        for each in waiting:
+            each.cancel_resend()
+            each.resend = resend
 
-    def _retry(self, stored: Coordinates, error: ErrorCode, message: str | None) -> None:
-        if (pending := self._pending.get(stored)) is None:
-            return
-        pending.failures += 1
-        if pending.failures < _MAX_FAILURES:
-            self._send_later(stored, _BACKOFF_S * pending.failures)
-        else:
-            self._complete(stored, CommitResult(error, message))
+    def _undelivered(self, batches: Sequence[_Pending], cause: str) -> None:
+        result = CommitResult(ErrorCode.request_timed_out, cause)
+        self._retry([(each.batch.coordinates, result) for each in batches])
+
+    def _retry(self, failures: Iterable[tuple[Coordinates, CommitResult]]) -> None:
+        failed = []
+        for stored, result in failures:
+            if (pending := self._pending.get(stored)) is not None:
+                pending.failures += 1
+                failed.append(pending)
+                if pending.failures >= _MAX_FAILURES:
+                    self._complete(stored, result)
+        by_failures: dict[int, list[_Pending]] = {}
+        # A batch that is given up takes its successors with it.
+        for each in failed:
+            if each.batch.coordinates in self._pending:
+                by_failures.setdefault(each.failures, []).append(each)
+        for count, batches in by_failures.items():
+            self._send_later(batches, _BACKOFF_S * count)
 
     def _complete(self, stored: Coordinates, result: CommitResult) -> None:
-        if (pending := self._pending.get(stored)) is not None:
-            self.abandon(stored)
-            pending.on_result(result)
+        if (pending := self._pending.pop(stored, None)) is not None:
+            pending.cancel_resend()
+            pending.batch.on_result(result)
 
     def _follow_leaders(self, change: ClusterChange) -> None:
         if change.topics:
-            for stored, pending in self._pending.items():
-                if self._leader_of(pending.commit)[1] != pending.commit.leader_epoch:
-                    self._send_later(stored, 0)
+            leaders = Leaders(self._view)
+            moved = [
+                each
+                for each in self._pending.values()
+                if leaders.of(each.batch.partition)[1] != each.leader_epoch
+            ]
+            if moved:
+                self._send_later(moved, 0)
 
-    def _leader_of(self, commit: Commit) -> tuple[int, int]:
-        topic = self._view.topic_by_id(commit.topic_id)
-        info = None if topic is None else topic.partition(commit.partition)
-        return (NO_LEADER, -1) if info is None else (info.leader, info.leader_epoch)
+
+def _encoded(pending: _Pending) -> bytes:
+    partition, placeholder, _, predecessor, options, _ = pending.batch
+    epochs = pending.leader_epoch, pending.first_leader_epoch
+    return encode_commit(
+        Commit(partition.topic_id, partition.partition, *epochs, placeholder, predecessor, options)
+    )

@@ -29,6 +29,7 @@ from aquifer_broker.diskless.outbox import Outbox
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.wal_reader import WalReader
+from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.cache import SegmentCache
@@ -140,6 +141,8 @@ class DisklessComponents:
                 tasks=tasks,
                 on_stored=partial(_remember, reader),
             )
+        writers = [each for each in (self.writer, self.coordinated_writer) if each is not None]
+        self.windows = ProducerWindows(settings, writers, clock)
 
     async def __aenter__(self) -> Self:
         await self._delete_cache()
@@ -238,6 +241,7 @@ class DisklessComponents:
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
         telemetry.BUFFER_BYTES.set(self.writer.buffer.used)
+        self.windows.check()
 
     async def _maintain_log(self, log: PartitionLog) -> None:
         """Rolls by time, and drops released placeholders unless their records are cached."""

@@ -1,14 +1,20 @@
 """The leader's side of a commit: appends placeholders in each producer's order."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
+import structlog
+from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
     AquiferError,
     DeadlineExceededError,
+    NotLeaderError,
     StaleLeaderEpochError,
     UnavailableError,
 )
@@ -30,16 +36,22 @@ from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 
+logger = structlog.get_logger(__name__)
+
 _GAP_WAIT_S: Final = 1.0
 _NEW_LOG_WAIT_S: Final = 10.0
 _REPLICATION_TIMEOUT_S: Final = 120.0
 
 Append = Callable[[Partition, Commit], Awaitable[AppendInfo]]
 """The append path of classic Produce requests, transaction verification included."""
+_Commits = Sequence[tuple[Commit, Coordinates]]
 
 
 class CommitHandler:
-    """Every batch proceeds on its own and gets its result as soon as it has one."""
+    """One task appends the batches of a request. A batch that has to wait gets its own, so it delays no other.
+
+    Every batch gets its result as soon as it has one.
+    """
 
     def __init__(
         self,
@@ -61,58 +73,90 @@ class CommitHandler:
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
         """Handles COMMIT_BATCHES."""
-        work = []
+        fresh = []
         # Decoded first, so that a malformed request commits nothing.
         for commit in list(decode_commits(payload)):
             stored = coordinates_of(commit.placeholder)
-            if (stored, commit.leader_epoch) not in self._in_progress:
-                self._in_progress.add((stored, commit.leader_epoch))
-                work.append(self._tasks.start(self._serve(sender, commit, stored)))
-        if work:
-            self._tasks.start(_trace(work))
+            if (key := (stored, commit.leader_epoch)) not in self._in_progress:
+                self._in_progress.add(key)
+                fresh.append((commit, stored))
+        if fresh:
+            self._tasks.start(self._serve_request(sender, fresh))
         return b""
 
-    async def _serve(self, sender: int, commit: Commit, stored: Coordinates) -> None:
-        try:
-            result = await self._commit(commit, stored)
-        except StaleLeaderEpochError as error:
-            result = CommitResult(ErrorCode.not_leader_or_follower, str(error))
-        except AquiferError as error:
-            code = error_code_of(error, unavailable=ErrorCode.kafka_storage_error)
-            result = CommitResult(code, str(error))
-        finally:
-            self._in_progress.discard((stored, commit.leader_epoch))
+    async def _serve_request(self, sender: int, commits: _Commits) -> None:
+        with TRACER.start_as_current_span(semconv.DISKLESS_REPLICATE_SPAN.name):
+            if alone := await self._serve(sender, commits, may_wait=False):
+                await asyncio.wait(alone)
+
+    async def _serve_alone(self, sender: int, commit: Commit, stored: Coordinates) -> None:
+        await self._serve(sender, [(commit, stored)], may_wait=True)
+
+    async def _serve(
+        self, sender: int, commits: _Commits, *, may_wait: bool
+    ) -> list[asyncio.Task[None]]:
+        """Appends in order and awaits replication. Returns the tasks of the batches that could not be appended at once."""
+        replication, alone = PendingCommits(_REPLICATION_TIMEOUT_S), []
+        produced_bytes: Counter[str] = Counter()
+        # A follower's fetch completes a commit, but the result belongs to the commit's trace.
+        in_trace = copy_context().run
+        for commit, stored in commits:
+            reply = partial(self._reply, sender, stored, commit.leader_epoch)
+            try:
+                appended = await self._commit(commit, stored, may_wait=may_wait)
+            except AquiferError as error:
+                reply(_failure(error))
+                continue
+            except Exception:
+                # The uploader resends.
+                logger.exception("commit_append_failed", partition=commit.partition)
+                self._in_progress.discard((stored, commit.leader_epoch))
+                continue
+            if appended is None:
+                alone.append(self._tasks.start(self._serve_alone(sender, commit, stored)))
+                continue
+            partition, info = appended
+            if not info.duplicate:
+                produced_bytes[partition.topic_id_partition.topic] += stored.size_bytes
+            if commit.options.acks_all:
+                on_outcome = partial(in_trace, _replicated, reply, info)
+                replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
+            else:
+                _replicated(reply, info, ErrorCode.none)
+        for topic, size_bytes in produced_bytes.items():
+            produced(topic, size_bytes)
+        await replication.wait()
+        return alone
+
+    def _reply(self, sender: int, stored: Coordinates, epoch: int, result: CommitResult) -> None:
+        self._in_progress.discard((stored, epoch))
         self._results.post(sender, encode_result(stored, result))
 
-    async def _commit(self, commit: Commit, stored: Coordinates) -> CommitResult:
+    async def _commit(
+        self, commit: Commit, stored: Coordinates, *, may_wait: bool
+    ) -> tuple[Partition, AppendInfo] | None:
+        """None if nothing was appended because that takes a wait."""
         epoch = commit.leader_epoch
         partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         if partition is ErrorCode.not_leader_or_follower:
+            if not may_wait:
+                return None
             await self._await_new_log(commit)
             partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         # Without tiering, this broker has not applied the topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
-            return CommitResult(ErrorCode.not_leader_or_follower)
+            raise NotLeaderError(f"this broker does not lead the partition in epoch {epoch}")
         # W2: the view that made this broker the leader has the floor of that moment or a later one.
         partition.log.diskless.raise_floor(self._view.wal_floor)
-        info = partition.log.diskless.find(stored)
-        if info is None:
-            _check_history(partition, commit)
-            if not _is_ready(partition, commit):
-                await self._await_predecessor(partition, commit, stored)
-            info = await self._append(partition, commit)
-        if not info.duplicate:
-            produced(partition.topic_id_partition.topic, stored.size_bytes)
-        if commit.options.acks_all:
-            outcomes: list[ErrorCode] = []
-            replication = PendingCommits(_REPLICATION_TIMEOUT_S)
-            replication.add(partition, info.last_offset, epoch, outcomes.append)
-            await replication.wait()
-            if outcomes[0] is not ErrorCode.none:
-                return CommitResult(outcomes[0])
-        return CommitResult(
-            ErrorCode.none, None, info.first_offset, info.log_append_time_ms, info.log_start_offset
-        )
+        if (info := partition.log.diskless.find(stored)) is not None:
+            return partition, info
+        _check_history(partition, commit)
+        is_ready = _is_ready(partition, commit)
+        if not may_wait and (not is_ready or _append_may_wait(partition, commit)):
+            return None
+        if not is_ready:
+            await self._await_predecessor(partition, commit, stored)
+        return partition, await self._append(partition, commit)
 
     async def _await_new_log(self, commit: Commit) -> None:
         """Waits while this broker creates a new partition's log.
@@ -171,6 +215,27 @@ def _check_history(partition: Partition, commit: Commit) -> None:
         raise DeadlineExceededError("the leader changed; the batch may or may not be in the log")
 
 
-async def _trace(work: Sequence[asyncio.Task[None]]) -> None:
-    with TRACER.start_as_current_span(semconv.DISKLESS_REPLICATE_SPAN.name):
-        await asyncio.wait(work)
+def _append_may_wait(partition: Partition, commit: Commit) -> bool:
+    """For the transaction's coordinator, a truncation or move of the log, or a flush."""
+    log = partition.log
+    return (
+        commit.placeholder.is_transactional
+        or log.is_restructuring
+        or log.config.flush_messages < LONG_MAX
+    )
+
+
+def _replicated(
+    reply: Callable[[CommitResult], None], info: AppendInfo, outcome: ErrorCode
+) -> None:
+    if outcome is ErrorCode.none:
+        offsets = info.first_offset, info.log_append_time_ms, info.log_start_offset
+        reply(CommitResult(outcome, None, *offsets))
+    else:
+        reply(CommitResult(outcome))
+
+
+def _failure(error: AquiferError) -> CommitResult:
+    if isinstance(error, StaleLeaderEpochError):
+        return CommitResult(ErrorCode.not_leader_or_follower, str(error))
+    return CommitResult(error_code_of(error, unavailable=ErrorCode.kafka_storage_error), str(error))

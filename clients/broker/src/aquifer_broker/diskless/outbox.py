@@ -1,6 +1,7 @@
 """Groups the messages of one event loop iteration into one request per broker."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import repeat
 from typing import Final
 
 import structlog
@@ -30,25 +31,38 @@ class Outbox:
         self, broker_id: int, message: bytes, on_failure: Callable[[str], None] | None = None
     ) -> None:
         """Queues a message. `on_failure` gets the cause if it may not have arrived."""
-        if broker_id not in self._queues:
-            self._queues[broker_id] = []
+        self._queue(broker_id).append((message, on_failure))
+
+    def post_all(
+        self, broker_id: int, messages: Iterable[bytes], on_failure: Callable[[str], None]
+    ) -> None:
+        """Queues messages. `on_failure` is called once if any of them may not have arrived."""
+        self._queue(broker_id).extend(zip(messages, repeat(on_failure)))
+
+    def _queue(self, broker_id: int) -> list[_Posted]:
+        if (queue := self._queues.get(broker_id)) is None:
+            queue = self._queues[broker_id] = []
             self._tasks.start(self._flush(broker_id))
-        self._queues[broker_id].append((message, on_failure))
+        return queue
 
     async def _flush(self, broker_id: int) -> None:
         queue = self._queues.pop(broker_id)
         start = size_bytes = 0
+        told: set[Callable[[str], None]] = set()
         for end, (message, _) in enumerate(queue, 1):
             size_bytes += len(message)
             if size_bytes >= _REQUEST_BYTES or end == len(queue):
-                await self._deliver(broker_id, queue[start:end])
+                await self._deliver(broker_id, queue[start:end], told)
                 start, size_bytes = end, 0
 
-    async def _deliver(self, broker_id: int, queue: list[_Posted]) -> None:
+    async def _deliver(
+        self, broker_id: int, queue: list[_Posted], told: set[Callable[[str], None]]
+    ) -> None:
         try:
-            await self._send(broker_id, b"".join(message for message, _ in queue))
+            await self._send(broker_id, b"".join([message for message, _ in queue]))
         except UnavailableError as error:
             logger.warning("commit_message_not_delivered", broker_id=broker_id, error=str(error))
             for _, on_failure in queue:
-                if on_failure is not None:
+                if on_failure is not None and on_failure not in told:
+                    told.add(on_failure)
                     on_failure(str(error))

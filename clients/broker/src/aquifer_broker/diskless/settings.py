@@ -3,14 +3,32 @@
 from dataclasses import dataclass
 from typing import Annotated
 
+from aquifer_broker.config.diskless_keys import MAX_PUTS_PER_SECOND, PUTS_PER_SECOND
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DisklessSettings:
-    """The `diskless.*` keys."""
+    """The `diskless.*` keys. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap."""
 
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
-    puts_per_s: Annotated[float, "diskless.wal.puts.per.second"]
+    puts_per_s: Annotated[float, PUTS_PER_SECOND]
+    max_puts_per_s: Annotated[float | None, MAX_PUTS_PER_SECOND] = None
     buffer_bytes: Annotated[int, "diskless.wal.buffer.bytes"]
     cache_bytes: Annotated[int, "diskless.cache.bytes"]
     segment_ms: Annotated[int, "diskless.segment.ms"]
     storage_endpoints: Annotated[tuple[str, ...], "diskless.storage.endpoints"]
+
+    @property
+    def cap_per_s(self) -> float:
+        """The most uploads of files that are not full, early ones included."""
+        return self.max_puts_per_s or self.puts_per_s
+
+    @property
+    def cap_key(self) -> str:
+        """The key that sets `cap_per_s`."""
+        return MAX_PUTS_PER_SECOND if self.max_puts_per_s else PUTS_PER_SECOND
+
+    @property
+    def interval_s(self) -> float:
+        """The time between uploads while producers keep up."""
+        return 1 / min(self.puts_per_s, self.cap_per_s)

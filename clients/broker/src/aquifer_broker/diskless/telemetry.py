@@ -14,6 +14,7 @@ COMMIT_REQUESTS: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_REQUEST
 COMMIT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_BYTES.arguments)
 FAILED_BATCHES: Final = _METER.create_counter(**semconv.DISKLESS_FAILED_BATCHES.arguments)
 READ_ERRORS: Final = _METER.create_counter(**semconv.DISKLESS_READ_ERRORS.arguments)
+BEHIND_TIME: Final = _METER.create_counter(**semconv.DISKLESS_BEHIND_TIME.arguments)
 BUFFER_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_BUFFER_BYTES.arguments)
 CACHE_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_CACHE_BYTES.arguments)
 _DURATION: Final = _METER.create_histogram(**semconv.DISKLESS_DURATION.arguments)

@@ -4,17 +4,18 @@ import asyncio
 import itertools
 import secrets
 from collections.abc import Callable, Hashable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Final, NamedTuple
+from operator import attrgetter
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.journal.placeholder import Coordinates, coordinates_of, make_placeholder
+from aquifer_core.journal.placeholder import Coordinates, make_placeholder
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -23,7 +24,7 @@ from opentelemetry import trace
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import telemetry
-from aquifer_broker.diskless.committer import Committer
+from aquifer_broker.diskless.committer import Committer, Leaders, StoredBatch
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.tasks import BackgroundTasks
@@ -38,40 +39,86 @@ _FAILED_STREAMS: Final = 100_000
 _FAILURE_MEMORY_S: Final = 60.0
 _TIMED_OUT: Final = CommitResult(ErrorCode.request_timed_out)
 
-_StreamKey = tuple[TopicIdPartition, Hashable]
+_StreamKey = tuple[bytes, int, Hashable]
+"""Topic id, partition and sender."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True, eq=False)
 class WriteRequest:
-    """What the batches of one Produce request share. `deadline_s` is in event loop time."""
+    """What the batches of one Produce request share, including one timer and one future.
+
+    Attributes:
+        deadline_s: In event loop time.
+        on_failure: Called for each batch that fails. It must not block.
+    """
 
     connection: Hashable
     options: ProduceOptions
     deadline_s: float
     span: trace.Span = trace.INVALID_SPAN
+    on_failure: Callable[[], None] | None = None
+    _open: dict["Write", None] = field(default_factory=dict, init=False)
+    _timer: asyncio.TimerHandle | None = field(default=None, init=False)
+    _done: asyncio.Future[None] | None = field(default=None, init=False)
+
+    def seal(self) -> asyncio.Future[None]:
+        """Call once, after the last batch. The future is done when all have a result, and must not be cancelled."""
+        self._done = asyncio.get_running_loop().create_future()
+        if not self._open:
+            self._done.set_result(None)
+        return self._done
+
+    def track(self, write: "Write", on_deadline: Callable[[Sequence["Write"]], None]) -> None:
+        """For the writer: a batch is buffered."""
+        if not self._open:
+            self._timer = asyncio.get_running_loop().call_at(
+                self.deadline_s, lambda: on_deadline(tuple(self._open))
+            )
+        self._open[write] = None
+
+    def untrack(self, write: "Write") -> None:
+        """For the writer: a batch has its result."""
+        del self._open[write]
+        if not self._open and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            if self._done is not None:
+                self._done.set_result(None)
 
 
 @dataclass(slots=True, eq=False)
-class _Entry:
-    """A batch without a result. It has a placeholder once stored, and coordinates once sent to the committer."""
+class _File:
+    """Times are the event loop's. `batches` is emptied by the upload."""
 
-    key: _StreamKey
-    request: WriteRequest
-    result: asyncio.Future[CommitResult]
-    sequence: int
-    placeholder: RecordBatch | None = None
-    sent: Coordinates | None = None
+    opened_s: float
+    batches: list[tuple["Write", RecordBatch]] = field(default_factory=list)
+    requests: dict[WriteRequest, None] = field(default_factory=dict)
+    size_bytes: int = 0
+    without_result: int = 0
     stored_s: float = 0.0
 
 
-class _Deadline(NamedTuple):
-    """The batches of a request share a timer."""
+@dataclass(slots=True, eq=False)
+class Write:
+    """A batch on its way. `result` is set by the request's deadline; the other fields are the writer's."""
 
-    timer: asyncio.TimerHandle
-    entries: dict[_Entry, None]
+    partition: TopicIdPartition
+    key: _StreamKey
+    request: WriteRequest
+    sequence: int
+    result: CommitResult | None = None
+    file: _File | None = None
+    stored: tuple[RecordBatch, Coordinates] | None = None
+    is_sent: bool = False
+    waiter: asyncio.Future[CommitResult] | None = None
 
-
-_Gathered = Sequence[tuple[_Entry, RecordBatch]]
+    def future(self) -> asyncio.Future[CommitResult]:
+        """The result, for those who cannot wait for the whole request. It must not be cancelled."""
+        if self.waiter is None:
+            self.waiter = asyncio.get_running_loop().create_future()
+            if self.result is not None:
+                self.waiter.set_result(self.result)
+        return self.waiter
 
 
 class WalWriter:
@@ -90,9 +137,9 @@ class WalWriter:
     ) -> None:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
+        self._settings = settings
         self._file_bytes = settings.file_bytes
         self._backlog_bytes = settings.buffer_bytes // 2
-        self._interval_s = 1 / settings.puts_per_s
         self._node_id = node_id
         self._view = view
         self._store = store
@@ -102,53 +149,71 @@ class WalWriter:
         self._loop = asyncio.get_running_loop()
         # A restored database can repeat both epochs of a file id.
         self._sequences = itertools.count(secrets.randbits(62))
-        self._streams: dict[_StreamKey, dict[_Entry, None]] = {}
-        self._deadlines: dict[float, _Deadline] = {}
-        # The lowest sequence that an idempotent producer has to retry.
+        self._streams: dict[_StreamKey, dict[Write, None]] = {}
+        # The lowest sequence that an idempotent producer has to retry. It is slow, so it is skipped while it has none.
         self._failed: TTLCache[_StreamKey, int] = TTLCache(
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
         )
-        self._gathered: list[tuple[_Entry, RecordBatch]] = []
-        self._gathered_bytes = self._uploading_bytes = 0
-        self._opened_s = self._closed_s = -inf
+        self._has_failed = False
+        self._open: _File | None = None
+        self._uploading_bytes = 0
+        self._closed_s = self._due_s = -inf
         self._timer: asyncio.TimerHandle | None = None
+
+    def reconfigure(self, settings: DisklessSettings) -> None:
+        """Applies the limits on uploads, from the next file on."""
+        self._settings = settings
+
+    async def add(
+        self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
+    ) -> Write:
+        """Buffers a validated batch, waiting for room."""
+        sequence = batch.base_sequence if batch.producer_id >= 0 else -1
+        write = Write(partition, _key(partition, batch, request.connection), request, sequence)
+        refusal, size_bytes = self._committer.refusal(), batch.size_bytes
+        if refusal is None and not self.buffer.try_acquire(size_bytes + _ENTRY_BYTES):
+            refusal = await self._await_room(size_bytes + _ENTRY_BYTES, request.deadline_s)
+        if refusal is not None:
+            self._note_failure(write, refusal)
+            _set_result(write, refusal)
+            return write
+        self._streams.setdefault(write.key, {})[write] = None
+        request.track(write, self._time_out)
+        if self._open is not None and self._open.size_bytes + size_bytes > self._file_bytes:
+            self._close_file()
+        if (file := self._open) is None:
+            file = self._open = _File(self._loop.time())
+            self._close_at(max(file.opened_s, self._closed_s + self._settings.interval_s))
+        write.file = file
+        file.batches.append((write, _detached(batch, size_bytes)))
+        file.requests[request] = None
+        file.size_bytes += size_bytes
+        file.without_result += 1
+        if file.size_bytes >= self._file_bytes or len(file.batches) >= _MAX_FILE_BATCHES:
+            self._close_file()
+        return write
 
     async def write(
         self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
     ) -> asyncio.Future[CommitResult]:
-        """Buffers a validated batch, waiting for room. The future has a result by the deadline and must not be cancelled."""
-        entry = _Entry(
-            _key(partition, batch, request.connection),
-            request,
-            self._loop.create_future(),
-            batch.base_sequence if batch.producer_id >= 0 else -1,
-        )
-        refusal, size_bytes = self._committer.refusal(), batch.size_bytes + _ENTRY_BYTES
-        if refusal is None and not await self._reserve(size_bytes, request.deadline_s):
-            message = (
-                "the WAL buffer is full; check the object store or raise diskless.wal.buffer.bytes"
-            )
-            refusal = CommitResult(ErrorCode.kafka_storage_error, message)
-        if refusal is not None:
-            self._note_failure(entry, refusal)
-            _set_result(entry, refusal)
-            return entry.result
-        self._streams.setdefault(entry.key, {})[entry] = None
-        if (deadline := self._deadlines.get(request.deadline_s)) is None:
-            timer = self._loop.call_at(request.deadline_s, self._time_out, request.deadline_s)
-            deadline = self._deadlines[request.deadline_s] = _Deadline(timer, {})
-        deadline.entries[entry] = None
-        if self._gathered and self._gathered_bytes + batch.size_bytes > self._file_bytes:
-            self._close_file()
-        if not self._gathered:
-            self._opened_s = self._loop.time()
-            due_s = max(self._opened_s, self._closed_s + self._interval_s)
-            self._timer = self._loop.call_at(due_s, self._close_due_file)
-        self._gathered.append((entry, _detached(batch)))
-        self._gathered_bytes += batch.size_bytes
-        if self._gathered_bytes >= self._file_bytes or len(self._gathered) >= _MAX_FILE_BATCHES:
-            self._close_file()
-        return entry.result
+        """As `add`, with a future for this batch."""
+        return (await self.add(partition, batch, request)).future()
+
+    def hurry(self, connection: Hashable) -> float:
+        """Uploads the open file as early as the cap allows, if it has batches of a connection.
+
+        Returns:
+            The seconds for which the cap delays it.
+        """
+        if self._open is None or not any(
+            each.connection is connection for each in reversed(self._open.requests)
+        ):
+            return 0.0
+        now_s = self._loop.time()
+        due_s = max(now_s, self._closed_s + 1 / self._settings.cap_per_s)
+        if due_s < self._due_s:
+            self._close_at(due_s)
+        return due_s - now_s
 
     async def drain(
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
@@ -157,28 +222,32 @@ class WalWriter:
         stream = self._streams.get(_key(partition, batch, connection)) if self._streams else None
         if not stream:
             return True
-        done, _ = await asyncio.wait([entry.result for entry in stream])
+        done, _ = await asyncio.wait([write.future() for write in stream])
         return all(each.result().error is ErrorCode.none for each in done)
 
     async def close(self, timeout_s: float) -> None:
         """Gives buffered batches, such as those with acks=0, time to finish, and fails the rest."""
-        if self._gathered:
-            self._close_file()
-        entries = [entry for stream in self._streams.values() for entry in stream]
-        if entries:
-            await asyncio.wait([entry.result for entry in entries], timeout=timeout_s)
-        for entry in entries:
-            self._complete(entry, _TIMED_OUT)
+        self._close_file()
+        writes = [write for stream in self._streams.values() for write in stream]
+        if writes:
+            await asyncio.wait([write.future() for write in writes], timeout=timeout_s)
+        self._time_out(writes)
 
-    async def _reserve(self, size_bytes: int, deadline_s: float) -> bool:
-        if self.buffer.try_acquire(size_bytes):
-            return True
+    async def _await_room(self, size_bytes: int, deadline_s: float) -> CommitResult | None:
         try:
             async with asyncio.timeout_at(deadline_s):
                 await self.buffer.acquire(size_bytes)
         except TimeoutError:
-            return False
-        return True
+            message = (
+                "the WAL buffer is full; check the object store or raise diskless.wal.buffer.bytes"
+            )
+            return CommitResult(ErrorCode.kafka_storage_error, message)
+        return None
+
+    def _close_at(self, due_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._due_s, self._timer = due_s, self._loop.call_at(due_s, self._close_due_file)
 
     def _close_due_file(self) -> None:
         """While uploads are backlogged, a small file would only cost another request, so it stays open."""
@@ -187,145 +256,167 @@ class WalWriter:
             self._close_file()
 
     def _close_file(self) -> None:
+        if (file := self._open) is None:
+            return
         if self._timer is not None:
             self._timer.cancel()
-        self._closed_s = self._loop.time()
-        telemetry.record_stage("gather", self._closed_s - self._opened_s)
-        self._uploading_bytes += self._gathered_bytes
-        self._tasks.start(self._upload(self._gathered, self._gathered_bytes))
-        self._gathered, self._gathered_bytes = [], 0
+        self._open, self._timer, self._closed_s = None, None, self._loop.time()
+        telemetry.record_stage("gather", self._closed_s - file.opened_s)
+        self._uploading_bytes += file.size_bytes
+        self._tasks.start(self._upload(file))
 
-    async def _upload(self, gathered: _Gathered, size_bytes: int) -> None:
+    async def _upload(self, file: _File) -> None:
         view = self._view
-        file = WalFileId(
+        file_id = WalFileId(
             view.wal_epoch, self._node_id, max(view.broker_epoch, 0), next(self._sequences)
         )
-        parent, *others = dict.fromkeys(entry.request.span for entry, _ in gathered)
+        parent, *others = dict.fromkeys(request.span for request in file.requests)
         with telemetry.TRACER.start_as_current_span(
             semconv.DISKLESS_PUT_SPAN.name,
             context=trace.set_span_in_context(parent),
             links=[trace.Link(span.get_span_context()) for span in others],
-            attributes={semconv.BYTES.key: size_bytes},
+            attributes={semconv.BYTES.key: file.size_bytes},
         ) as span:
             try:
-                await self._put(
-                    file, sorted(gathered, key=lambda each: self._place(each[0].key[0]))
-                )
+                await self._put(file_id, file)
             except (AquiferError, TimeoutError) as error:
-                message = f"the upload of WAL file {file} failed: {str(error) or 'timed out'}"
+                message = f"the upload of WAL file {file_id} failed: {str(error) or 'timed out'}"
                 logger.warning("wal_put_failed", error=message)
                 span.set_status(trace.StatusCode.ERROR, message)
                 telemetry.PUTS.add(1, {semconv.OUTCOME.key: "failed"})
-                for entry, _ in gathered:
-                    self._complete(entry, CommitResult(ErrorCode.kafka_storage_error, message))
+                for write, _ in file.batches:
+                    self._complete(write, CommitResult(ErrorCode.kafka_storage_error, message))
             else:
-                self._commit_stored(gathered)
+                self._commit_stored(file)
             finally:
-                self.buffer.release(size_bytes)
-                self._uploading_bytes -= size_bytes
-                if self._gathered and self._timer is None:
+                file.batches.clear()
+                file.requests.clear()
+                self.buffer.release(file.size_bytes)
+                self._uploading_bytes -= file.size_bytes
+                if self._timer is None:
                     self._close_due_file()
 
-    async def _put(self, file: WalFileId, gathered: _Gathered) -> None:
+    async def _put(self, file_id: WalFileId, file: _File) -> None:
+        groups = self._by_partition(file)
         sections = [
-            WalSection(partition, [batch.data for _, batch in group])
-            for partition, group in itertools.groupby(gathered, key=lambda each: each[0].key[0])
+            WalSection(group[0][0].partition, [batch.data for _, batch in group])
+            for group in groups
         ]
         started_s = self._loop.time()
         async with asyncio.timeout(_PUT_TIMEOUT_S):
-            await self._store.put(file, sections)
-        position, now_s = 0, self._loop.time()
-        for entry, batch in gathered:
-            entry.placeholder, entry.stored_s = make_placeholder(batch, file, position), now_s
-            position += batch.size_bytes
-        telemetry.record_stage("put", now_s - started_s)
+            await self._store.put(file_id, sections)
+        position, file.stored_s = 0, self._loop.time()
+        for write, batch in itertools.chain.from_iterable(groups):
+            coordinates = Coordinates(file_id, position, batch.size_bytes, batch.crc)
+            write.stored = make_placeholder(batch, file_id, position), coordinates
+            position += coordinates.size_bytes
+        telemetry.record_stage("put", file.stored_s - started_s)
         telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
         telemetry.PUT_BYTES.add(position)
-        self._on_stored(file, sections)
+        self._on_stored(file_id, sections)
 
-    def _place(self, partition: TopicIdPartition) -> tuple[int, bytes, int]:
+    def _by_partition(self, file: _File) -> list[list[tuple[Write, RecordBatch]]]:
         """Partitions of one leader are adjacent in a file, so that it reads them with one request."""
-        topic = self._view.topic_by_id(partition.topic_id)
-        info = None if topic is None else topic.partition(partition.partition)
-        return -1 if info is None else info.leader, partition.topic_id.raw, partition.partition
+        groups: dict[tuple[int, bytes, int], list[tuple[Write, RecordBatch]]] = {}
+        leaders = Leaders(self._view)
+        for each in file.batches:
+            partition = each[0].partition
+            place = leaders.of(partition)[0], partition.topic_id.raw, partition.partition
+            groups.setdefault(place, []).append(each)
+        return [groups[place] for place in sorted(groups)]
 
-    def _commit_stored(self, gathered: _Gathered) -> None:
+    def _commit_stored(self, file: _File) -> None:
         """Commits a file's batches in its order, then those of later files that waited for it."""
-        ready: dict[_Entry, tuple[RecordBatch, Coordinates | None]] = {}
-        for key in dict.fromkeys(entry.key for entry, _ in gathered):
+        self._has_failed = self._has_failed and bool(self._failed)
+        ready: list[StoredBatch] = []
+        for key in {write.key: None for write, _ in file.batches}:
             predecessor = None
-            for entry in self._streams.get(key, ()):
-                if entry.placeholder is None:
+            for write in self._streams.get(key, ()):
+                if write.stored is None:
                     break
-                if entry.sent is None:
-                    entry.sent = coordinates_of(entry.placeholder)
-                    if predecessor is None and self._follows_failure(entry):
-                        predecessor = entry.sent
-                    ready[entry] = (entry.placeholder, predecessor)
-                predecessor = entry.sent
-        for entry in sorted(ready, key=lambda each: each.sent or ()):
-            on_result = partial(self._complete, entry)
-            self._committer.commit(entry.key[0], *ready[entry], entry.request.options, on_result)
+                placeholder, coordinates = write.stored
+                if not write.is_sent:
+                    write.is_sent = True
+                    if predecessor is None and self._follows_failure(write):
+                        predecessor = coordinates
+                    options, on_result = write.request.options, partial(self._complete, write)
+                    ready.append(
+                        StoredBatch(
+                            write.partition,
+                            placeholder,
+                            coordinates,
+                            predecessor,
+                            options,
+                            on_result,
+                        )
+                    )
+                predecessor = coordinates
+        if ready:
+            self._committer.commit(sorted(ready, key=attrgetter("coordinates")))
 
-    def _time_out(self, deadline_s: float) -> None:
-        for entry in tuple(self._deadlines[deadline_s].entries):
-            self._complete(entry, _TIMED_OUT)
+    def _time_out(self, writes: Sequence[Write]) -> None:
+        for write in writes:
+            self._complete(write, _TIMED_OUT)
 
-    def _complete(self, entry: _Entry, result: CommitResult) -> None:
-        if entry.result.done():
+    def _complete(self, write: Write, result: CommitResult) -> None:
+        if write.result is not None:
             return
-        if result.error is ErrorCode.none:
-            telemetry.record_stage("commit", self._loop.time() - entry.stored_s)
-            if entry.key in self._failed:
-                self._failed.pop(entry.key, None)
-        else:
-            self._note_failure(entry, result)
-            stream = list(self._streams[entry.key])
-            for successor in stream[stream.index(entry) + 1 :]:
-                code = (
-                    ErrorCode.request_timed_out if successor.sent else ErrorCode.kafka_storage_error
-                )
+        if result.error is not ErrorCode.none:
+            self._note_failure(write, result)
+            stream = list(self._streams[write.key])
+            for successor in stream[stream.index(write) + 1 :]:
+                is_in_doubt = successor.is_sent
+                code = ErrorCode.request_timed_out if is_in_doubt else ErrorCode.kafka_storage_error
                 self._finish(
                     successor, CommitResult(code, "an earlier batch of this producer failed")
                 )
-        self._finish(entry, result)
+        elif self._has_failed:
+            self._failed.pop(write.key, None)
+        self._finish(write, result)
 
-    def _note_failure(self, entry: _Entry, result: CommitResult) -> None:
-        if entry.sequence >= 0 and result.error.retriable and not self._follows_failure(entry):
-            self._failed[entry.key] = entry.sequence
+    def _note_failure(self, write: Write, result: CommitResult) -> None:
+        if write.sequence >= 0 and result.error.retriable and not self._follows_failure(write):
+            self._failed[write.key], self._has_failed = write.sequence, True
 
-    def _follows_failure(self, entry: _Entry) -> bool:
-        return self._failed.get(entry.key, entry.sequence) < entry.sequence
+    def _follows_failure(self, write: Write) -> bool:
+        return self._has_failed and self._failed.get(write.key, write.sequence) < write.sequence
 
-    def _finish(self, entry: _Entry, result: CommitResult) -> None:
-        stream = self._streams[entry.key]
-        del stream[entry]
+    def _finish(self, write: Write, result: CommitResult) -> None:
+        stream, file = self._streams[write.key], write.file
+        del stream[write]
         if not stream:
-            del self._streams[entry.key]
-        deadline = self._deadlines[entry.request.deadline_s]
-        del deadline.entries[entry]
-        if not deadline.entries:
-            self._deadlines.pop(entry.request.deadline_s).timer.cancel()
-        if entry.sent is not None:
-            self._committer.abandon(entry.sent)
+            del self._streams[write.key]
+        assert file is not None
+        file.without_result -= 1
+        if result.error is not ErrorCode.none:
+            if write.is_sent and write.stored is not None:
+                self._committer.abandon(write.stored[1])
+        elif not file.without_result:
+            telemetry.record_stage("commit", self._loop.time() - file.stored_s)
+        write.file = write.stored = None
         self.buffer.release(_ENTRY_BYTES)
-        _set_result(entry, result)
+        _set_result(write, result)
+        write.request.untrack(write)
 
 
-def _detached(batch: RecordBatch) -> RecordBatch:
+def _detached(batch: RecordBatch, size_bytes: int) -> RecordBatch:
     """Copies a batch only if it is a view that would keep a larger buffer in memory."""
-    owner = memoryview(batch.data).obj
-    is_whole = isinstance(owner, bytes) and len(owner) == batch.size_bytes
+    owner = batch.data.obj
+    is_whole = isinstance(owner, bytes) and len(owner) == size_bytes
     return batch if is_whole else RecordBatch(bytes(batch.data))
 
 
 def _key(partition: TopicIdPartition, batch: RecordBatch, connection: Hashable) -> _StreamKey:
-    if batch.producer_id < 0:
-        return partition, connection
-    return partition, (batch.producer_id, batch.producer_epoch)
+    producer_id = batch.producer_id
+    sender = connection if producer_id < 0 else (producer_id, batch.producer_epoch)
+    return partition.topic_id.raw, partition.partition, sender
 
 
-def _set_result(entry: _Entry, result: CommitResult) -> None:
+def _set_result(write: Write, result: CommitResult) -> None:
+    write.result = result
+    if write.waiter is not None:
+        write.waiter.set_result(result)
     if result.error is not ErrorCode.none:
         telemetry.FAILED_BATCHES.add(1, {semconv.KAFKA_ERROR.key: result.error.name.upper()})
-    entry.result.set_result(result)
+        if write.request.on_failure is not None:
+            write.request.on_failure()

@@ -14,6 +14,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
@@ -68,6 +69,7 @@ class BrokerServices:
     remote: RemoteLog | None
     wal: WalWriter | None
     coordinated_wal: WalWriter | None = None
+    windows: ProducerWindows | None = None
     hot: HotTraffic
 
     @property

@@ -22,6 +22,12 @@ METRIC_TOPICS: Final = Bound(
     "topics",
     "Further topics are counted as `(other)` until the process restarts.",
 )
+CLIENTS_BEHIND: Final = Bound(
+    "Producers that a broker names as falling behind",
+    1_000,
+    "clients",
+    "Further client ids are counted as `(other)` until the broker restarts.",
+)
 LAG_SERIES: Final = Bound(
     "Series of a broker's lag gauge",
     2_000,

@@ -263,6 +263,7 @@ _SERVICES: Final = {
         "UpdateRemoteLogOffsets": Rule(_MANAGER, audited=True),
         "RollSegment": Rule(_MANAGER),
         "ReportWalReferences": Rule(_MANAGER),
+        "ListProducersBehind": Rule(_OPERATOR | _VIEWER),
     },
 }
 

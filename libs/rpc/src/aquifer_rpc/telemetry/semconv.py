@@ -422,7 +422,7 @@ DISKLESS_DURATION: Final = Metric(
     name="aquifer.diskless.produce.duration",
     unit="s",
     kind=InstrumentKind.HISTOGRAM,
-    doc="Time by stage: gathering and PUT per WAL file, and from the PUT to the acknowledgement per batch.",
+    doc="Time of a WAL file by stage: gathering, the PUT, and from then until its last batch is acknowledged.",
     attributes=(DISKLESS_STAGE,),
 )
 DISKLESS_PUTS: Final = Metric(
@@ -456,6 +456,22 @@ DISKLESS_FAILED_BATCHES: Final = Metric(
     kind=InstrumentKind.COUNTER,
     doc="Valid diskless batches that were not acknowledged.",
     attributes=(KAFKA_ERROR,),
+)
+KAFKA_CLIENT_ID: Final = Attribute(
+    key="aquifer.kafka.client_id", doc="A Kafka client's `client.id`."
+)
+CLIENT_SETTING: Final = Attribute(
+    key="aquifer.client.setting", doc="The client's setting to raise, or `none`."
+)
+BROKER_SETTING: Final = Attribute(
+    key="aquifer.broker.setting", doc="The broker's limit that binds, or `none`."
+)
+DISKLESS_BEHIND_TIME: Final = Metric(
+    name="aquifer.diskless.behind.time",
+    unit="s",
+    kind=InstrumentKind.COUNTER,
+    doc="Time for which connections had all their requests in flight and stayed behind, in spells of 2 s or more.",
+    attributes=(KAFKA_CLIENT_ID, CLIENT_SETTING, BROKER_SETTING),
 )
 DISKLESS_READ_ERRORS: Final = Metric(
     name="aquifer.diskless.read.errors",

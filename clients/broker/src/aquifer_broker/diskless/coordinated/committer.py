@@ -1,6 +1,7 @@
 """The uploader's side of a commit through the batch coordinator."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,16 +13,16 @@ from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.commits import Code, Commit, Result
 from aquifer_core.journal.logs import LogKey, log_key
-from aquifer_core.journal.placeholder import Coordinates, coordinates_of
+from aquifer_core.journal.placeholder import Coordinates
 from aquifer_rpc.telemetry import semconv
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.committer import StoredBatch
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.protocol.traffic_metrics import produced
@@ -118,28 +119,23 @@ class CoordinatorCommitter:
             return None
         return CommitResult(ErrorCode.kafka_storage_error, self._failure)
 
-    def commit(
-        self,
-        partition: TopicIdPartition,
-        placeholder: RecordBatch,
-        predecessor: Coordinates | None,
-        options: ProduceOptions,
-        on_result: Callable[[CommitResult], None],
-    ) -> None:
-        commit = Commit(
-            log_key(partition.topic_id, partition.partition),
-            bytes(placeholder.data),
-            predecessor is not None,
-            predecessor.encode() if predecessor else b"",
-            partition.topic in options.log_append_time_topics,
-        )
-        stored, span = coordinates_of(placeholder), trace.get_current_span()
-        pending = _Pending(partition.topic, stored, placeholder, commit, options, on_result, span)
-        if placeholder.is_transactional:
-            self._prepare_transactional(pending, options.additions.get(partition))
-        self._pending[stored] = pending
-        if self._failing_since_s < inf:
-            self._start_timer(pending)
+    def commit(self, batches: Sequence[StoredBatch]) -> None:
+        span = trace.get_current_span()
+        for partition, placeholder, stored, predecessor, options, on_result in batches:
+            commit = Commit(
+                log_key(partition.topic_id, partition.partition),
+                bytes(placeholder.data),
+                predecessor is not None,
+                predecessor.encode() if predecessor else b"",
+                partition.topic in options.log_append_time_topics,
+            )
+            pending = self._pending[stored] = _Pending(
+                partition.topic, stored, placeholder, commit, options, on_result, span
+            )
+            if placeholder.is_transactional:
+                self._prepare_transactional(pending, options.additions.get(partition))
+            if self._failing_since_s < inf:
+                self._start_timer(pending)
         self._changed.set()
         if not self._is_sending:
             self._is_sending = True
@@ -227,7 +223,10 @@ class CoordinatorCommitter:
             self._note_failure(due, now_s, error)
             return
         self._failing_since_s = inf
+        produced_bytes: Counter[str] = Counter()
         for each, result in zip(due, results, strict=True):
+            if result.error_code == Code.NONE:
+                produced_bytes[each.topic] += each.stored.size_bytes
             if result.error_code == Code.EARLY:
                 each.stop_timer()
                 each.is_in_doubt = False
@@ -236,6 +235,8 @@ class CoordinatorCommitter:
             else:
                 self._note_result(each, result)
                 self._complete(each, _response(each, result))
+        for topic, size_bytes in produced_bytes.items():
+            produced(topic, size_bytes)
 
     def _note_failure(self, sent: Sequence[_Pending], sent_s: float, error: AquiferError) -> None:
         self._failure = str(error)
@@ -264,7 +265,6 @@ class CoordinatorCommitter:
 
     def _note_result(self, pending: _Pending, result: Result) -> None:
         if result.error_code == Code.NONE:
-            produced(pending.topic, pending.stored.size_bytes)
             end_offset = result.base_offset + pending.batch.last_offset_delta + 1
             self._on_committed(pending.commit.key, end_offset)
             if self._unverified:
@@ -275,12 +275,14 @@ class CoordinatorCommitter:
             self._unverified[pending.producer] = min(lowest, sequence)
 
     def _complete(self, pending: _Pending, result: CommitResult) -> None:
-        if pending.stored in self._pending:
-            self.abandon(pending.stored)
+        if self._pending.pop(pending.stored, None) is not None:
+            pending.stop_timer()
             pending.on_result(result)
 
 
 def _response(pending: _Pending, result: Result) -> CommitResult:
+    if result.error_code == Code.NONE:
+        return CommitResult(ErrorCode.none, None, *result[1:])
     code = ErrorCode(result.error_code)
     if code is ErrorCode.kafka_storage_error and pending.is_strict:
         code = ErrorCode.out_of_order_sequence_number

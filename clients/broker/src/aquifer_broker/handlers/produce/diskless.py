@@ -16,7 +16,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.telemetry import TRACER
-from aquifer_broker.diskless.writer import WriteRequest
+from aquifer_broker.diskless.writer import WalWriter, Write, WriteRequest
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.append.validation import check_append_size
@@ -36,17 +36,32 @@ _NOT_ADDED: Final = CommitResult(
 
 
 class DisklessWrites:
-    """Hands batches to the WAL writer. Any broker can do that."""
+    """Hands batches to the WAL writer. Any broker can do that.
+
+    Attributes:
+        batches: Those handed over so far.
+    """
+
+    __slots__ = (
+        "_additions",
+        "_admission",
+        "_client",
+        "_configured",
+        "_log_append_time_topics",
+        "_request",
+        "_services",
+        "batches",
+    )
 
     def __init__(self, services: BrokerServices, client: Client, admission: BatchAdmission) -> None:
+        self.batches: list[tuple[TopicIdPartition, RecordBatch]] = []
         self._services = services
         self._client = client
         self._admission = admission
         self._request: WriteRequest | None = None
-        self._configured: tuple[TopicInfo, LogConfig] | None = None
+        self._configured: tuple[TopicInfo, LogConfig, WalWriter] | None = None
         self._log_append_time_topics: set[str] = set()
         self._additions: dict[TopicIdPartition, asyncio.Future[CommitResult | None]] = {}
-        self._results: list[asyncio.Future[CommitResult]] = []
 
     async def add(
         self, body: ProduceRequest, version: int, topic: TopicInfo, index: int, records: bytes
@@ -56,29 +71,17 @@ class DisklessWrites:
         Raises:
             AquiferError: The batch or its transactional id is invalid, or this broker cannot write WAL files.
         """
-        services = self._services
-        if services.wal is None:
-            raise UnavailableError(
-                f"broker {services.config.node_id} cannot write WAL files;"
-                " set remote.log.storage.enable=true and the storage endpoints"
-            )
         if self._configured is None or self._configured[0] is not topic:
-            defaults = services.config.log_defaults
-            self._configured = topic, _log_config(tuple(topic.configs.items()), defaults)
-        config = self._configured[1]
+            self._configured = self._configure(topic)
+        _, config, writer = self._configured
         batch = await self._admission.validate(records, config)
         check_append_size(batch.size_bytes, config)
         request = self._request = self._request or self._begin(body, version)
-        if config.is_coordinated:
-            if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
-                self._log_append_time_topics.add(topic.name)
-            result = await self._write_coordinated(topic.id_of(index), batch, request)
-        else:
-            result = await services.wal.write(topic.id_of(index), batch, request)
-        if body.acks == 0:
-            result.add_done_callback(self._close_on_failure)
-        self._results.append(result)
-        return partial(_response, index, result)
+        partition = topic.id_of(index)
+        self.batches.append((partition, batch))
+        if batch.is_transactional and config.is_coordinated:
+            return await self._add_transactional(writer, partition, batch, request)
+        return partial(_response, await writer.add(partition, batch, request))
 
     async def drain(self, partition: TopicIdPartition, batch: RecordBatch) -> None:
         """Keeps a classic batch behind the producer's diskless ones after the topic was switched.
@@ -90,49 +93,61 @@ class DisklessWrites:
         if wal is not None and not await wal.drain(partition, batch, self._client):
             raise UnavailableError("an earlier batch of this producer failed")
 
-    def seal(self) -> asyncio.Future[list[CommitResult]] | None:
+    def seal(self) -> asyncio.Future[None] | None:
         """Ends the request; returns the completion of its batches, or None if it has none."""
         if self._request is None:
             return None
-        span, done = self._request.span, asyncio.gather(*self._results)
-        done.add_done_callback(lambda _: span.end())
+        span, done = self._request.span, self._request.seal()
+        if span.is_recording():
+            done.add_done_callback(lambda _: span.end())
         return done
 
-    async def _write_coordinated(
-        self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
-    ) -> asyncio.Future[CommitResult]:
-        """The partition is added to a transaction during the upload. If that fails, the writer fails the batches behind it."""
-        writer, appender = self._services.coordinated_wal, self._services.transactions.appender
-        assert writer is not None
-        if not batch.is_transactional:
-            return await writer.write(partition, batch, request)
+    def _configure(self, topic: TopicInfo) -> tuple[TopicInfo, LogConfig, WalWriter]:
+        services = self._services
+        config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
+        writer = services.coordinated_wal if config.is_coordinated else services.wal
+        if writer is None:
+            raise UnavailableError(
+                f"broker {services.config.node_id} cannot write WAL files;"
+                " set remote.log.storage.enable=true and the storage endpoints"
+            )
+        if config.is_coordinated and config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
+            self._log_append_time_topics.add(topic.name)
+        return topic, config, writer
+
+    async def _add_transactional(
+        self,
+        writer: WalWriter,
+        partition: TopicIdPartition,
+        batch: RecordBatch,
+        request: WriteRequest,
+    ) -> Callable[[], PartitionResponse]:
+        """A coordinated partition is added to the transaction during the upload. If that fails, the writer fails the batches behind it."""
+        appender = self._services.transactions.appender
         key, version = checked_id(request.options.transactional_id), request.options.version
         if version < IMPLICIT_ADD_FROM_VERSION:
-            return await writer.write(partition, batch, request)
+            return partial(_response, await writer.add(partition, batch, request))
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
-        loop = asyncio.get_running_loop()
-        added = self._additions[partition] = loop.create_future()
+        added = self._additions[partition] = asyncio.get_running_loop().create_future()
         failure: CommitResult | None = _INTERRUPTED
         try:
-            written = await writer.write(partition, batch, request)
-            if not written.done():
+            write = await writer.add(partition, batch, request)
+            if write.result is None:
                 await appender.add_implicitly(partition, producer, key, version)
                 failure = None
         except TransactionError as error:
             failure = CommitResult(error.kafka_error_code, str(error))
         finally:
             added.set_result(failure)
-        result: asyncio.Future[CommitResult] = loop.create_future()
+        if failure is not None:
+            return partial(_response, write)
 
-        def finish(done: asyncio.Future[CommitResult]) -> None:
-            if failure is None and done.result().error is ErrorCode.transaction_abortable:
+        def forget(done: asyncio.Future[CommitResult]) -> None:
+            if done.result().error is ErrorCode.transaction_abortable:
                 appender.forget_addition(partition, producer)
-                result.set_result(_NOT_ADDED)
-            else:
-                result.set_result(done.result())
 
-        written.add_done_callback(finish)
-        return result
+        write.future().add_done_callback(forget)
+        return partial(_response, write, was_added=True)
 
     def _begin(self, body: ProduceRequest, version: int) -> WriteRequest:
         # As in Kafka, the request's timeout applies to acks=all only.
@@ -148,18 +163,18 @@ class DisklessWrites:
             ),
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
             span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
+            # Closing the connection is the only way to notify a producer with acks=0.
+            on_failure=self._client.leave if body.acks == 0 else None,
         )
 
-    def _close_on_failure(self, done: asyncio.Future[CommitResult]) -> None:
-        """The only way to notify a producer with acks=0."""
-        if done.result().error:
-            self._client.leave()
 
-
-def _response(index: int, done: asyncio.Future[CommitResult]) -> PartitionResponse:
-    result = done.result()
+def _response(write: Write, *, was_added: bool = False) -> PartitionResponse:
+    result = write.result
+    assert result is not None
+    if was_added and result.error is ErrorCode.transaction_abortable:
+        result = _NOT_ADDED
     return {
-        "index": index,
+        "index": write.partition.partition,
         "error_code": result.error,
         "base_offset": result.base_offset,
         "log_append_time": result.log_append_time_ms,

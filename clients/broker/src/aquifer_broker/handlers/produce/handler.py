@@ -11,21 +11,21 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.diskless.messages import CommitResult
+from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
-from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Deferred
+from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Client, Deferred
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey, millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -51,6 +51,14 @@ _Outcome = PartitionResponse | Callable[[], PartitionResponse]
 """A partition's response, or a function that returns it once the request's commits have ended."""
 
 
+class _Target(NamedTuple):
+    """A topic as the request names it, and what that resolves to."""
+
+    key: TopicKey
+    topic: TopicInfo | ErrorCode
+    is_diskless: bool = False
+
+
 class ProduceHandler:
     """Handles Produce."""
 
@@ -71,13 +79,14 @@ class ProduceHandler:
             self._append(
                 body,
                 version,
-                key_of(topic, version),
+                target,
                 data,
                 admission=admission,
                 commits=commits,
                 diskless=diskless,
             )
             for topic in body.topic_data
+            for target in (self._target(key_of(topic, version)),)
             for data in topic.partition_data
         )
         # Concurrent appends of a transaction share one verification request.
@@ -96,6 +105,11 @@ class ProduceHandler:
         if commits or stored is not None:
             # librdkafka sends one batch per request, and a connection must be able to fill a WAL file.
             weight = min(sum(count or 1 for _, count in topics), DEFAULT_WEIGHT)
+            windows, client = self._services.windows, call.client
+            if windows is not None and windows.sent(
+                client, call.request.client_id, diskless.batches
+            ):
+                respond = partial(_in_window, windows, client, respond)
             return Deferred(partial(_when_committed, commits, stored, respond), weight)
         return respond()
 
@@ -114,14 +128,14 @@ class ProduceHandler:
         self,
         body: ProduceRequest,
         version: int,
-        key: TopicKey,
+        target: _Target,
         data: PartitionProduceData,
         *,
         admission: BatchAdmission,
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> _Outcome:
-        hosted = self._leader_or_refusal(body.acks, key, data)
+        key, hosted = target.key, self._leader_or_refusal(body.acks, target, data)
         if isinstance(hosted, ErrorCode):
             return refused(data.index, hosted)
         assert data.records is not None
@@ -161,28 +175,42 @@ class ProduceHandler:
         commits.add(hosted, info.last_offset, epoch, replicated.set_result)
         return partial(_after_replication, appended, replicated)
 
+    def _target(self, key: TopicKey) -> _Target:
+        topic = self._services.find_topic(key)
+        if (topic.name if topic else key) in INTERNAL_TOPICS:
+            return _Target(key, ErrorCode.invalid_topic_exception)
+        if topic is not None:
+            return _Target(key, topic, is_diskless(topic))
+        if isinstance(key, str):
+            return _Target(key, ErrorCode.unknown_topic_or_partition)
+        return _Target(key, ErrorCode.unknown_topic_id)
+
     def _leader_or_refusal(
-        self, acks: int, key: TopicKey, data: PartitionProduceData
+        self, acks: int, target: _Target, data: PartitionProduceData
     ) -> Partition | TopicInfo | ErrorCode:
         """A diskless partition needs no leader here, and yields its topic."""
         if acks not in _ACKS:
             return ErrorCode.invalid_required_acks
         if data.records is None:
             return ErrorCode.invalid_record
-        topic = self._services.find_topic(key)
-        if (topic.name if topic else key) in INTERNAL_TOPICS:
-            return ErrorCode.invalid_topic_exception
-        if topic is None:
-            by_name = isinstance(key, str)
-            return ErrorCode.unknown_topic_or_partition if by_name else ErrorCode.unknown_topic_id
-        if is_diskless(topic) and topic.partition(data.index) is not None:
+        topic = target.topic
+        if not isinstance(topic, TopicInfo) or (
+            target.is_diskless and topic.partition(data.index) is not None
+        ):
             return topic
         return self._services.partitions.leader(topic.name, data.index)
 
 
+def _in_window(
+    windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
+) -> ProduceResponse:
+    windows.responded(client)
+    return respond()
+
+
 async def _when_committed(
     commits: PendingCommits,
-    stored: asyncio.Future[list[CommitResult]] | None,
+    stored: asyncio.Future[None] | None,
     respond: Callable[[], ProduceResponse],
 ) -> ProduceResponse:
     await commits.wait()

@@ -18,6 +18,7 @@ from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
+from aquifer_broker.diskless.windows import ProducerBehind
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
@@ -44,6 +45,7 @@ class BrokerLogs:
         self._hosted = hosted
         self._storage = storage
         self.wal_reports: WalReports = _no_reports
+        self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
 
     def describe(self, query: LogQuery) -> LogDescription | None:
         """State of a log; None when it is not hosted here, or cannot be served now."""

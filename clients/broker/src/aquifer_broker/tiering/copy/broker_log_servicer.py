@@ -81,6 +81,26 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         for report in await self._logs.wal_reports(partitions):
             yield pb.ReportWalReferencesResponse(report=wal_convert.report_to_pb(report))
 
+    async def ListProducersBehind(
+        self, request: pb.ListProducersBehindRequest, context: Context
+    ) -> pb.ListProducersBehindResponse:
+        del request, context
+        return pb.ListProducersBehindResponse(
+            producers=[
+                pb.ProducerBehind(
+                    client_id=each.client_id,
+                    principal=each.principal,
+                    host=each.host,
+                    window_requests=each.window_requests,
+                    window_bytes=each.window_bytes,
+                    client_setting=each.client_setting,
+                    broker_setting=each.broker_setting,
+                    puts_per_second=each.puts_per_s,
+                )
+                for each in self._logs.producers_behind()
+            ]
+        )
+
 
 def _step_to_pb(step: int | CopyResult, size_bytes: int) -> pb.CopySegmentResponse:
     if isinstance(step, int):

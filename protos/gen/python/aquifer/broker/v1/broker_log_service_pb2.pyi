@@ -540,3 +540,94 @@ class ReportWalReferencesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportWalReferencesResponse: _TypeAlias = ReportWalReferencesResponse  # noqa: Y015
+
+@_typing.final
+class ListProducersBehindRequest(_message.Message):
+    """Requests the producers that are falling behind."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProducersBehindRequest: _TypeAlias = ListProducersBehindRequest  # noqa: Y015
+
+@_typing.final
+class ListProducersBehindResponse(_message.Message):
+    """The producers that are falling behind."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def producers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProducerBehind]:
+        """One for each client id, principal and host; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        producers: _abc.Iterable[Global___ProducerBehind] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["producers", b"producers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProducersBehindResponse: _TypeAlias = ListProducersBehindResponse  # noqa: Y015
+
+@_typing.final
+class ProducerBehind(_message.Message):
+    """A producer that can send nothing more until it gets a response, and has records waiting."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    PRINCIPAL_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    WINDOW_REQUESTS_FIELD_NUMBER: _builtins.int
+    WINDOW_BYTES_FIELD_NUMBER: _builtins.int
+    CLIENT_SETTING_FIELD_NUMBER: _builtins.int
+    BROKER_SETTING_FIELD_NUMBER: _builtins.int
+    PUTS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    client_id: _builtins.str
+    """Its `client.id`, cut after 200 characters."""
+    principal: _builtins.str
+    """Who it has authenticated as."""
+    host: _builtins.str
+    """Its IP address."""
+    window_requests: _builtins.int
+    """The requests that it has in flight."""
+    window_bytes: _builtins.int
+    """The size of their diskless batches."""
+    client_setting: _builtins.str
+    """The producer's setting to raise; empty if none helps."""
+    broker_setting: _builtins.str
+    """The broker's setting that delays its WAL files; empty if it only waits for uploads and commits."""
+    puts_per_second: _builtins.float
+    """The broker's limit on uploads of WAL files that are not full."""
+    def __init__(
+        self,
+        *,
+        client_id: _builtins.str = ...,
+        principal: _builtins.str = ...,
+        host: _builtins.str = ...,
+        window_requests: _builtins.int = ...,
+        window_bytes: _builtins.int = ...,
+        client_setting: _builtins.str = ...,
+        broker_setting: _builtins.str = ...,
+        puts_per_second: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_setting", b"broker_setting", "client_id", b"client_id", "client_setting", b"client_setting", "host", b"host", "principal", b"principal", "puts_per_second", b"puts_per_second", "window_bytes", b"window_bytes", "window_requests", b"window_requests"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProducerBehind: _TypeAlias = ProducerBehind  # noqa: Y015

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class BrokerLogServiceStub:
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -68,10 +68,15 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.FromString,
                 _registered_method=True)
+        self.ListProducersBehind = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/ListProducersBehind',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
+                _registered_method=True)
 
 
 class BrokerLogServiceServicer:
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -132,6 +137,15 @@ class BrokerLogServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListProducersBehind(self, request, context):
+        """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BrokerLogServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -160,6 +174,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.SerializeToString,
             ),
+            'ListProducersBehind': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProducersBehind,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'aquifer.broker.v1.BrokerLogService', rpc_method_handlers)
@@ -169,7 +188,7 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BrokerLogService:
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -305,6 +324,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/ReportWalReferences',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ReportWalReferencesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProducersBehind(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListProducersBehind',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class BrokerLogServiceStub:
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -72,10 +72,15 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListProducersBehind: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListProducersBehindRequest, _broker_log_service_pb2.ListProducersBehindResponse]
+    """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+
+    Errors: only the common ones.
+    """
 
 @_typing.type_check_only
 class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -117,9 +122,14 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
 
     Errors: only the common ones.
     """
+    ListProducersBehind: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListProducersBehindRequest, _broker_log_service_pb2.ListProducersBehindResponse]  # type: ignore[assignment]
+    """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+
+    Errors: only the common ones.
+    """
 
 class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Served by brokers, called by the manager.
+    """Served by brokers, called by the manager and the `aquifer` command.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (NOT_READY): the broker is starting or stopping; retry after the delay in `RetryInfo`.
@@ -186,6 +196,17 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.ReportWalReferencesResponse], _abc.AsyncIterator[_broker_log_service_pb2.ReportWalReferencesResponse]]:
         """Reports the WAL files that partitions refer to. A partition is omitted unless the broker leads it and its whole ISR has fetched
         in this leader epoch.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListProducersBehind(
+        self,
+        request: _broker_log_service_pb2.ListProducersBehindRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.ListProducersBehindResponse, _abc.Awaitable[_broker_log_service_pb2.ListProducersBehindResponse]]:
+        """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
 
         Errors: only the common ones.
         """

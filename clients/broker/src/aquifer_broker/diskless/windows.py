@@ -1,0 +1,272 @@
+"""Finds producers that wait for responses before they can send more, and are falling behind.
+
+A producer has a window: a limited number of requests in flight. The protocol tells neither its size
+nor the producer's backlog, so both are inferred from the requests of a connection. A wrong guess changes
+only when a WAL file is uploaded.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Final, NamedTuple
+
+from aquifer_core.bounds.text import CLIENTS_BEHIND
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.text.escaping import shortened
+from aquifer_rpc.telemetry import semconv
+from cachetools import TTLCache
+
+from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.writer import WalWriter
+from aquifer_broker.protocol.client import Client
+
+# Covers a producer's linger, the network and small differences between clocks.
+_MIN_FRESH_S: Final = 0.25
+# librdkafka sends one partition per request, so with many of them a batch grows for a long time.
+_LONG_WAIT_MS: Final = 2000
+# Half of the Java client's default `batch.size`, and most of its `max.request.size`.
+_LARGE_BATCH_BYTES: Final = 8 << 10
+_FULL_REQUEST_BYTES: Final = 900 << 10
+_FULL_SHARE: Final = 0.75
+_EVIDENCE_S: Final = 5.0
+_REPORT_AFTER_S: Final = 2.0
+_REPORT_FOR_S: Final = 10.0
+_LIMITED_SHARE: Final = 0.1
+_CLIENT_ID_LENGTH: Final = 200
+
+Batches = Sequence[tuple[TopicIdPartition, RecordBatch]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerBehind:
+    """A producer that early uploads do not let catch up.
+
+    Attributes:
+        window_requests: Its requests in flight, which hold `window_bytes`.
+        client_setting: The producer's setting that widens the window; empty if none does.
+        broker_setting: The limit that delays its files, to `puts_per_s`; empty if it only waits for uploads and commits.
+    """
+
+    client_id: str
+    principal: str
+    host: str
+    window_requests: int
+    window_bytes: int
+    client_setting: str
+    broker_setting: str
+    puts_per_s: float
+
+
+class _Sent(NamedTuple):
+    """A request without a response. It is fresh if a batch has not waited long and ends with a new record."""
+
+    size_bytes: int
+    is_fresh: bool
+
+
+@dataclass(slots=True, kw_only=True)
+class _Backlog:
+    """An unbroken run of full windows that each left records behind. `held_s` is their wait for the upload limit."""
+
+    since_s: float
+    counted_s: float
+    seen_s: float = 0.0
+    held_s: float = 0.0
+    window_requests: int = 0
+    window_bytes: int = 0
+    client_setting: str = ""
+
+
+class _Window:
+    """One connection. Times are the event loop's.
+
+    Attributes:
+        size: The requests in flight with which it last stalled; 0 if it has had more since.
+    """
+
+    def __init__(self, client_id: str) -> None:
+        self.client_id = client_id
+        self.size = 0
+        self.in_flight: deque[_Sent] = deque()
+        self.in_flight_bytes = 0
+        self.responded_s = -inf
+        self.backlog: _Backlog | None = None
+        self._arrived_s = self._released_s = -inf
+        self._most_in_flight = 0
+        self._lagging: TopicIdPartition | None = None
+        self._lagging_s = -inf
+        self._ended_full = False
+
+    def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
+        fresh_s = max(interval_s, _MIN_FRESH_S)
+        # A stall is a long silence that ends as soon as a response is sent.
+        silence_s = self._released_s - self._arrived_s
+        if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
+            self.size = self._most_in_flight
+        sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
+        self.in_flight.append(sent)
+        self.in_flight_bytes += sent.size_bytes
+        self._arrived_s, self._most_in_flight = now_s, len(self.in_flight)
+        if len(self.in_flight) > self.size:
+            self.size = 0
+
+    def remove(self, now_s: float) -> None:
+        if len(self.in_flight) == self._most_in_flight:
+            self._released_s = now_s
+        self.responded_s = now_s
+        self.in_flight_bytes -= self.in_flight.popleft().size_bytes
+
+    def leaves_records_behind(self, now_s: float) -> bool:
+        """Judges a window that has just become full."""
+        if any(each.is_fresh for each in self.in_flight):
+            self._ended_full = False
+            return self._lagging is not None and now_s - self._lagging_s < _EVIDENCE_S
+        # Old timestamps may be event times or a wrong clock, so sizes decide. A producer that has sent
+        # everything ends with a small request. Sizes vary, so that has to happen twice in a row.
+        mean_bytes = self.in_flight_bytes / len(self.in_flight)
+        ended_full = self._ended_full
+        self._ended_full = self.in_flight[-1].size_bytes >= _FULL_SHARE * mean_bytes
+        return self._ended_full or ended_full
+
+    def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
+        """Also notes a partition that lags while others do not, until a batch of it is recent again."""
+        total_bytes, is_fresh, lagging = 0, False, None
+        for partition, batch in batches:
+            size_bytes, age_ms = batch.size_bytes, now_ms - batch.max_timestamp_ms
+            total_bytes += size_bytes
+            if age_ms > 2 * fresh_ms and size_bytes >= _LARGE_BATCH_BYTES:
+                lagging = partition
+                continue
+            if not is_fresh and -fresh_ms < age_ms < fresh_ms:
+                is_fresh = now_ms - batch.base_timestamp_ms < _LONG_WAIT_MS
+            if self._lagging is not None and partition == self._lagging:
+                self._lagging = None
+        if lagging is not None:
+            self._lagging, self._lagging_s = lagging, now_s
+        return _Sent(total_bytes, is_fresh)
+
+
+class ProducerWindows:
+    """Has the WAL writers upload early for such producers, and reports those that stay behind."""
+
+    def __init__(
+        self, settings: DisklessSettings, writers: Sequence[WalWriter], clock: Clock
+    ) -> None:
+        self._settings = settings
+        self._writers = writers
+        self._clock = clock
+        self._now_s = asyncio.get_running_loop().time
+        self._windows: dict[Client, _Window] = {}
+        self._behind: TTLCache[tuple[str, str, str], ProducerBehind] = TTLCache(
+            CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
+        )
+        self._labelled: set[str] = set()
+
+    def reconfigure(self, settings: DisklessSettings) -> None:
+        """Applies the limits on uploads, here and in the writers."""
+        self._settings = settings
+        for writer in self._writers:
+            writer.reconfigure(settings)
+
+    def sent(self, client: Client, client_id: str | None, batches: Batches) -> bool:
+        """Notes a request whose response is deferred, once its diskless `batches`, if any, are with the writers.
+
+        Returns:
+            Whether `responded` must follow. Connections without diskless batches are not followed.
+        """
+        if (window := self._windows.get(client)) is None:
+            if not batches:
+                return False
+            window = self._windows[client] = _Window(shortened(client_id or "", _CLIENT_ID_LENGTH))
+        now_s, interval_s = self._now_s(), self._settings.interval_s
+        window.add(batches, now_s, self._clock.now_ms(), interval_s)
+        if len(window.in_flight) != window.size:
+            return True
+        if (
+            now_s - window.responded_s < max(interval_s, _MIN_FRESH_S) / 2
+            # A wider window fills files by itself.
+            and 0 < window.in_flight_bytes < self._settings.file_bytes
+            and window.leaves_records_behind(now_s)
+        ):
+            self._hurry(client, window, batches, now_s)
+        else:
+            window.backlog = None
+        return True
+
+    def responded(self, client: Client) -> None:
+        """Notes the response to the oldest request of `sent`."""
+        if (window := self._windows.get(client)) is not None and window.in_flight:
+            window.remove(self._now_s())
+
+    def check(self) -> None:
+        """Records the metric and forgets closed connections. Call it every second."""
+        for client, window in tuple(self._windows.items()):
+            if (backlog := window.backlog) is not None:
+                self._report(client, window.client_id, backlog)
+            if client.gone:
+                del self._windows[client]
+
+    def behind(self) -> list[ProducerBehind]:
+        """The producers that had been behind for 2 s at some time in the last 10 s."""
+        self.check()
+        return list(self._behind.values())
+
+    def _hurry(self, client: Client, window: _Window, batches: Batches, now_s: float) -> None:
+        backlog = window.backlog
+        if backlog is None or now_s - backlog.seen_s > _EVIDENCE_S:
+            backlog = window.backlog = _Backlog(since_s=now_s, counted_s=now_s)
+        backlog.seen_s = now_s
+        backlog.held_s += max(writer.hurry(client) for writer in self._writers)
+        backlog.window_requests, backlog.window_bytes = window.size, window.in_flight_bytes
+        if batches:
+            size_bytes = window.in_flight[-1].size_bytes
+            backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
+
+    def _report(self, client: Client, client_id: str, backlog: _Backlog) -> None:
+        duration_s = backlog.seen_s - backlog.since_s
+        if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
+            return
+        is_limited = backlog.held_s >= _LIMITED_SHARE * duration_s
+        found = ProducerBehind(
+            client_id=client_id,
+            principal=client.principal or "",
+            host=client.host,
+            window_requests=backlog.window_requests,
+            window_bytes=backlog.window_bytes,
+            client_setting=backlog.client_setting,
+            broker_setting=self._settings.cap_key if is_limited else "",
+            puts_per_s=self._settings.cap_per_s,
+        )
+        self._behind[client_id, found.principal, found.host] = found
+        # The SDK keeps a series until the process ends.
+        if len(self._labelled) < CLIENTS_BEHIND.most:
+            self._labelled.add(client_id)
+        telemetry.BEHIND_TIME.add(
+            backlog.seen_s - backlog.counted_s,
+            {
+                semconv.KAFKA_CLIENT_ID.key: client_id
+                if client_id in self._labelled
+                else "(other)",
+                semconv.CLIENT_SETTING.key: found.client_setting or "none",
+                semconv.BROKER_SETTING.key: found.broker_setting or "none",
+            },
+        )
+        backlog.counted_s = backlog.seen_s
+
+
+def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:
+    """The producer's setting that limits a request of a full window."""
+    if len(batches) > 1:
+        return "max.request.size" if size_bytes >= _FULL_REQUEST_BYTES else "batch.size"
+    ((_, batch),) = batches
+    # A batch that reaches up to the present had room for all that there was.
+    span_ms = batch.max_timestamp_ms - batch.base_timestamp_ms
+    if size_bytes >= _LARGE_BATCH_BYTES and abs(now_ms - batch.max_timestamp_ms) >= span_ms:
+        return "batch.size"
+    # librdkafka needs a request for each partition. Idempotence allows no more than five.
+    return "" if batch.producer_id >= 0 else "max.in.flight.requests.per.connection"

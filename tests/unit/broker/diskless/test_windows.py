@@ -1,0 +1,223 @@
+"""When WAL files close for producers that wait for their window, in virtual time."""
+
+import asyncio
+from dataclasses import replace
+from itertools import pairwise
+
+import pytest
+from aquifer_broker.diskless import telemetry
+from aquifer_core.bounds.text import CLIENTS_BEHIND
+from aquifer_core.errors import InvalidConfigurationError
+from fixtures.broker.logs import NOW_MS
+from fixtures.broker.producer_models import Producer, diskless_settings, with_uploader
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+
+USUAL, CAP = "diskless.wal.puts.per.second", "diskless.wal.max.puts.per.second"
+LIBRDKAFKA = {"batches_per_request": 1, "batch_bytes": 1_000_000}
+TIMESTAMPS = {
+    "right clock": lambda s: NOW_MS + int(s * 1000),
+    "slow clock": lambda s: NOW_MS + int(s * 1000) - 60_000,
+    "fast clock": lambda s: NOW_MS + int(s * 1000) + 60_000,
+    "constant": lambda _: NOW_MS,
+    "replay": lambda s: int(s * 1_000_000),
+    "none": lambda _: -1,
+}
+
+
+def steady(*producers, properties=None, put_s=0.04, warm_up_s=3):
+    """Returns the PUTs per second after the warm-up, and who is reported in the end."""
+
+    async def scenario(uploader):
+        for each in producers:
+            uploader.start(each)
+        await asyncio.sleep(warm_up_s)
+        return await uploader.puts_per_s(4), uploader.windows.behind()
+
+    return with_uploader(scenario, properties, put_s)
+
+
+@pytest.mark.parametrize("timestamps", TIMESTAMPS)
+@pytest.mark.parametrize("is_idempotent", [False, True])
+def test_default_batches_keep_up_with_a_megabyte_a_second(timestamps, is_idempotent):
+    producer = Producer(
+        rates=[1000], timestamp_ms=TIMESTAMPS[timestamps], is_idempotent=is_idempotent
+    )
+    puts_per_s, behind = steady(producer)
+    assert producer.latency_s < 0.7
+    # Five batches of 16 kB need 12.5 files a second.
+    assert 11 <= puts_per_s <= 16
+    assert behind == []
+
+
+def test_a_load_just_over_the_window_costs_just_more():
+    producer = Producer(rates=[400])
+    assert 4.5 <= steady(producer)[0] <= 5.5
+    assert producer.latency_s < 0.7
+
+
+@pytest.mark.parametrize("timestamps", ["right clock", "slow clock", "constant"])
+@pytest.mark.parametrize(
+    "shape",
+    [
+        {"rates": [10]},
+        {"rates": [40]},
+        {"rates": [200]},
+        {"rates": [17] * 30},
+        {"rates": [1 + n / 200 for n in range(200)]},
+        {"rates": [3000], "batch_bytes": 1_000_000},
+        {"rates": [100] * 3, "window": 1_000_000, **LIBRDKAFKA},
+    ],
+    ids=["rare", "slow", "full batches", "keyed", "sparse", "large batches", "wide window"],
+)
+def test_a_load_that_keeps_up_costs_four_puts_a_second(shape, timestamps):
+    producer = Producer(**shape, timestamp_ms=TIMESTAMPS[timestamps])
+    assert steady(producer, warm_up_s=1.1) == (4, [])
+    assert producer.latency_s < 0.6
+
+
+@pytest.mark.parametrize(
+    "shape",
+    [{"rates": [1000], "window": 1}, {"rates": [20] * 10, **LIBRDKAFKA}],
+    ids=["one request", "one batch per request"],
+)
+def test_equal_requests_of_recent_records_are_no_backlog(shape):
+    assert steady(Producer(**{"batch_bytes": 1_000_000, **shape})) == (4, [])
+
+
+@pytest.mark.parametrize(
+    "shape",
+    [
+        {"rates": [1000] + [20] * 29},
+        {"rates": [8000], "window": 1, **LIBRDKAFKA},
+        {"rates": [1500] + [20] * 29, **LIBRDKAFKA},
+        {"rates": [100] * 8, "batches_per_request": 1, "is_idempotent": False},
+    ],
+    ids=["hot key", "idempotent librdkafka", "librdkafka with a hot key", "small batches in turn"],
+)
+def test_other_windows_catch_up(shape):
+    producer = Producer(**shape)
+    steady(producer, warm_up_s=8)
+    assert producer.acknowledged_bytes > 1000 * sum(producer.rates) * (12 - 1.5)
+
+
+def test_a_producer_that_keeps_sending_does_not_hold_back_one_that_waits():
+    waiting = Producer(rates=[1000])
+    steady(waiting, Producer(rates=[50], window=1_000_000, **LIBRDKAFKA))
+    assert waiting.latency_s < 0.7
+
+
+def test_a_wide_window_at_full_load_fills_its_files():
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[1e6], window=12, batch_bytes=100_000))
+        await asyncio.sleep(3)
+        return [size_bytes for _, size_bytes in uploader.puts[1:]]
+
+    sizes = with_uploader(scenario, {"diskless.wal.file.bytes": "1000000"})
+    assert len(sizes) > 20
+    assert min(sizes) > 900_000
+
+
+def test_the_cost_returns_to_four_puts_and_the_report_ends():
+    async def scenario(uploader):
+        producer = uploader.start(Producer(rates=[5000]))
+        assert await uploader.puts_per_s(4) > 15
+        assert len(uploader.windows.behind()) == 1
+        producer.rates[0] = 10
+        await asyncio.sleep(2)
+        uploader.windows.check()
+        assert await uploader.puts_per_s(11) == pytest.approx(4, abs=0.1)
+        assert uploader.windows.behind() == []
+
+    with_uploader(scenario)
+
+
+@pytest.mark.parametrize(
+    ("properties", "cap", "key"),
+    [
+        ({}, 25, CAP),
+        ({USUAL: "4"}, 4, USUAL),
+        ({USUAL: "10"}, 10, USUAL),
+        ({USUAL: "2", CAP: "12"}, 12, CAP),
+        ({CAP: "2"}, 2, CAP),
+    ],
+)
+def test_the_cap_holds_for_any_number_of_producers_and_is_named(properties, cap, key):
+    async def scenario(uploader):
+        for number in range(3):
+            uploader.start(Producer(rates=[5000], client_id=f"app-{number}"))
+            await asyncio.sleep(0.013)
+        await asyncio.sleep(5)
+        return uploader.puts, uploader.windows.behind()
+
+    puts, behind = with_uploader(scenario, properties, put_s=0.001)
+    gaps_s = [after[0] - before[0] for before, after in pairwise(puts)]
+    assert min(gaps_s) == pytest.approx(1 / cap, abs=1e-3)
+    assert gaps_s[-1] == pytest.approx(1 / cap, abs=1e-3)
+    assert sorted((each.client_id, each.broker_setting, each.puts_per_s) for each in behind) == [
+        (f"app-{number}", key, cap) for number in range(3)
+    ]
+
+
+def test_both_limits_change_while_running():
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[5000]))
+        rates = []
+        for properties in ({USUAL: "2"}, {USUAL: "2", CAP: "10"}, {}):
+            uploader.windows.reconfigure(diskless_settings(properties))
+            await asyncio.sleep(1.01)
+            rates.append(await uploader.puts_per_s(2))
+        return rates
+
+    assert with_uploader(scenario, put_s=0.001) == [2, 10, 25]
+
+
+@pytest.mark.parametrize(
+    ("shape", "setting"),
+    [
+        ({"rates": [5000]}, "batch.size"),
+        ({"rates": [1e5] * 10, "batch_bytes": 100_000}, "max.request.size"),
+        (
+            {"rates": [2] * 900, "is_idempotent": False, **LIBRDKAFKA},
+            "max.in.flight.requests.per.connection",
+        ),
+        ({"rates": [2] * 900, **LIBRDKAFKA}, ""),
+    ],
+)
+def test_a_slow_store_leaves_only_the_producers_setting(shape, setting):
+    (found,) = steady(Producer(**shape), put_s=0.3, warm_up_s=2)[1]
+    assert (found.client_setting, found.broker_setting, found.window_requests) == (setting, "", 5)
+
+
+def test_the_metric_names_client_and_settings_for_a_limited_number_of_clients(monkeypatch):
+    reader = InMemoryMetricReader()
+    counter = MeterProvider([reader]).get_meter("test").create_counter("behind")
+    monkeypatch.setattr(telemetry, "BEHIND_TIME", counter)
+    monkeypatch.setattr(
+        "aquifer_broker.diskless.windows.CLIENTS_BEHIND", replace(CLIENTS_BEHIND, most=1)
+    )
+    producers = [Producer(rates=[1000], client_id=name) for name in ("billing", "second")]
+    steady(*producers, properties={USUAL: "4"})
+    (metric,) = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+    points = {tuple(each.attributes.values()): each.value for each in metric.data.data_points}
+    assert points == {
+        (name, "batch.size", USUAL): pytest.approx(6, abs=0.8) for name in ("billing", "(other)")
+    }
+
+
+def test_a_closed_connection_is_forgotten():
+    async def scenario(uploader):
+        producer = uploader.start(Producer(rates=[100]))
+        await asyncio.sleep(1)
+        assert uploader.windows.sent(producer.client, "app", [])
+        producer.client.leave()
+        uploader.windows.check()
+        assert not uploader.windows.sent(producer.client, "app", [])
+
+    with_uploader(scenario)
+
+
+@pytest.mark.parametrize("value", ["0", "1001", "nan", "many", ""])
+def test_an_invalid_cap_is_refused(value):
+    with pytest.raises(InvalidConfigurationError, match=CAP):
+        diskless_settings({CAP: value})
