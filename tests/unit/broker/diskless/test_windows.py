@@ -107,6 +107,32 @@ def test_a_producer_that_keeps_sending_does_not_hold_back_one_that_waits():
     assert waiting.latency_s < 0.7
 
 
+@pytest.mark.parametrize("put_s", [0.001, 0.04, 0.06, 0.1, 0.3])
+def test_a_backlog_moves_a_window_per_round_trip(put_s):
+    async def scenario(uploader):
+        producer = uploader.start(Producer(rates=[1e5]))
+        await asyncio.sleep(2)
+        before_bytes = producer.acknowledged_bytes
+        await asyncio.sleep(3)
+        return (producer.acknowledged_bytes - before_bytes) / 3
+
+    round_trip_s = max(1 / 25, put_s + 0.015)
+    assert with_uploader(scenario, put_s=put_s) > 0.9 * 80_000 / round_trip_s
+
+
+def test_halves_of_a_window_overlap_when_large_files_take_longer():
+    async def scenario(uploader):
+        uploader.put_s_per_mb = 1
+        producer = uploader.start(Producer(rates=[1e5]))
+        await asyncio.sleep(2)
+        before_bytes = producer.acknowledged_bytes
+        return await uploader.puts_per_s(3), (producer.acknowledged_bytes - before_bytes) / 3
+
+    puts_per_s, bytes_per_s = with_uploader(scenario)
+    assert bytes_per_s > 1.25 * 80_000 / (0.04 + 0.08 + 0.015)
+    assert puts_per_s <= 25
+
+
 def test_a_wide_window_at_full_load_fills_its_files():
     async def scenario(uploader):
         uploader.start(Producer(rates=[1e6], window=12, batch_bytes=100_000))

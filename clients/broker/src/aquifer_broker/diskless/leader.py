@@ -99,7 +99,7 @@ class CommitHandler:
         replication, alone = PendingCommits(_REPLICATION_TIMEOUT_S), []
         produced_bytes: Counter[str] = Counter()
         # A follower's fetch completes a commit, but the result belongs to the commit's trace.
-        in_trace = copy_context().run
+        in_trace: Callable[..., None] = copy_context().run
         for commit, stored in commits:
             reply = partial(self._reply, sender, stored, commit.leader_epoch)
             try:

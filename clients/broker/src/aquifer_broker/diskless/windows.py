@@ -34,6 +34,8 @@ _LARGE_BATCH_BYTES: Final = 8 << 10
 _FULL_REQUEST_BYTES: Final = 900 << 10
 _FULL_SHARE: Final = 0.75
 _EVIDENCE_S: Final = 5.0
+_HURRY_FOR_S: Final = 1.0
+_SPLIT_AFTER_S: Final = 1.0
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
 _LIMITED_SHARE: Final = 0.1
@@ -65,6 +67,7 @@ class ProducerBehind:
 class _Sent(NamedTuple):
     """A request without a response. It is fresh if a batch has not waited long and ends with a new record."""
 
+    arrived_s: float
     size_bytes: int
     is_fresh: bool
 
@@ -148,7 +151,7 @@ class _Window:
                 self._lagging = None
         if lagging is not None:
             self._lagging, self._lagging_s = lagging, now_s
-        return _Sent(total_bytes, is_fresh)
+        return _Sent(now_s, total_bytes, is_fresh)
 
 
 class ProducerWindows:
@@ -185,17 +188,13 @@ class ProducerWindows:
             window = self._windows[client] = _Window(shortened(client_id or "", _CLIENT_ID_LENGTH))
         now_s, interval_s = self._now_s(), self._settings.interval_s
         window.add(batches, now_s, self._clock.now_ms(), interval_s)
-        if len(window.in_flight) != window.size:
-            return True
-        if (
-            now_s - window.responded_s < max(interval_s, _MIN_FRESH_S) / 2
-            # A wider window fills files by itself.
-            and 0 < window.in_flight_bytes < self._settings.file_bytes
-            and window.leaves_records_behind(now_s)
-        ):
-            self._hurry(client, window, batches, now_s)
-        else:
-            window.backlog = None
+        is_full = len(window.in_flight) == window.size
+        if is_full:
+            self._judge(window, batches, now_s)
+        if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _HURRY_FOR_S:
+            held_s = max(self._hurry(each, client, window, backlog) for each in self._writers)
+            if is_full:
+                backlog.held_s += held_s
         return True
 
     def responded(self, client: Client) -> None:
@@ -216,16 +215,43 @@ class ProducerWindows:
         self.check()
         return list(self._behind.values())
 
-    def _hurry(self, client: Client, window: _Window, batches: Batches, now_s: float) -> None:
+    def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
+        """Starts, continues or ends the backlog of a window that has just become full."""
+        if not (
+            now_s - window.responded_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+            # A wider window fills files by itself.
+            and 0 < window.in_flight_bytes < self._settings.file_bytes
+            and window.leaves_records_behind(now_s)
+        ):
+            window.backlog = None
+            return
         backlog = window.backlog
         if backlog is None or now_s - backlog.seen_s > _EVIDENCE_S:
             backlog = window.backlog = _Backlog(since_s=now_s, counted_s=now_s)
         backlog.seen_s = now_s
-        backlog.held_s += max(writer.hurry(client) for writer in self._writers)
         backlog.window_requests, backlog.window_bytes = window.size, window.in_flight_bytes
         if batches:
             size_bytes = window.in_flight[-1].size_bytes
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
+
+    def _hurry(
+        self, writer: WalWriter, client: Client, window: _Window, backlog: _Backlog
+    ) -> float:
+        """A file gets a whole window, which is cheapest.
+
+        If that does not end the backlog, it gets half, so that one is uploaded while the other is
+        received or committed. The cap must allow both within a round trip, or they wait for each other.
+        """
+        requests, in_flight = window.size, len(window.in_flight)
+        if (
+            backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
+            and writer.round_trip_s * self._settings.cap_per_s >= 2
+        ):
+            # Of an odd number, the smaller half is the one that fills the window.
+            requests = max(1, (requests + (in_flight < requests)) // 2)
+        if not (window.size and requests <= in_flight):
+            return 0.0
+        return writer.hurry(client, window.in_flight[-requests].arrived_s)
 
     def _report(self, client: Client, client_id: str, backlog: _Backlog) -> None:
         duration_s = backlog.seen_s - backlog.since_s

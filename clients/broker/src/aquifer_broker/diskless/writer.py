@@ -95,6 +95,7 @@ class _File:
     requests: dict[WriteRequest, None] = field(default_factory=dict)
     size_bytes: int = 0
     without_result: int = 0
+    closed_s: float = 0.0
     stored_s: float = 0.0
 
 
@@ -122,7 +123,11 @@ class Write:
 
 
 class WalWriter:
-    """Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection."""
+    """Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection.
+
+    Attributes:
+        round_trip_s: From the closing of the latest acknowledged file until its last result.
+    """
 
     def __init__(
         self,
@@ -137,6 +142,7 @@ class WalWriter:
     ) -> None:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
+        self.round_trip_s = 0.0
         self._settings = settings
         self._file_bytes = settings.file_bytes
         self._backlog_bytes = settings.buffer_bytes // 2
@@ -199,14 +205,16 @@ class WalWriter:
         """As `add`, with a future for this batch."""
         return (await self.add(partition, batch, request)).future()
 
-    def hurry(self, connection: Hashable) -> float:
-        """Uploads the open file as early as the cap allows, if it has batches of a connection.
+    def hurry(self, connection: Hashable, since_s: float) -> float:
+        """Uploads the open file as early as the cap allows, if it has all that a connection wrote since then.
 
         Returns:
             The seconds for which the cap delays it.
         """
-        if self._open is None or not any(
-            each.connection is connection for each in reversed(self._open.requests)
+        if (
+            self._open is None
+            or self._closed_s > since_s
+            or not any(each.connection is connection for each in reversed(self._open.requests))
         ):
             return 0.0
         now_s = self._loop.time()
@@ -260,7 +268,8 @@ class WalWriter:
             return
         if self._timer is not None:
             self._timer.cancel()
-        self._open, self._timer, self._closed_s = None, None, self._loop.time()
+        self._open = self._timer = None
+        self._closed_s = file.closed_s = self._loop.time()
         telemetry.record_stage("gather", self._closed_s - file.opened_s)
         self._uploading_bytes += file.size_bytes
         self._tasks.start(self._upload(file))
@@ -392,7 +401,9 @@ class WalWriter:
             if write.is_sent and write.stored is not None:
                 self._committer.abandon(write.stored[1])
         elif not file.without_result:
-            telemetry.record_stage("commit", self._loop.time() - file.stored_s)
+            now_s = self._loop.time()
+            self.round_trip_s = now_s - file.closed_s
+            telemetry.record_stage("commit", now_s - file.stored_s)
         write.file = write.stored = None
         self.buffer.release(_ENTRY_BYTES)
         _set_result(write, result)

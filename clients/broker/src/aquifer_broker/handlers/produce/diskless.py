@@ -42,17 +42,6 @@ class DisklessWrites:
         batches: Those handed over so far.
     """
 
-    __slots__ = (
-        "_additions",
-        "_admission",
-        "_client",
-        "_configured",
-        "_log_append_time_topics",
-        "_request",
-        "_services",
-        "batches",
-    )
-
     def __init__(self, services: BrokerServices, client: Client, admission: BatchAdmission) -> None:
         self.batches: list[tuple[TopicIdPartition, RecordBatch]] = []
         self._services = services
