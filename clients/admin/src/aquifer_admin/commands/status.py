@@ -31,6 +31,7 @@ from aquifer_admin.partition_health import (
     is_under_replicated,
     unhealthy_partitions,
 )
+from aquifer_admin.producers_behind import producer_warnings
 from aquifer_admin.recovery.cluster_restore import describe_recovery
 from aquifer_admin.recovery.database import database_findings
 from aquifer_admin.recovery.expiration import is_paused
@@ -103,6 +104,7 @@ async def _check(session: Session) -> Report:
     brokers = await in_parallel(_broker(session, each) for each in snapshot.brokers)
     totals = _cluster_totals(snapshot)
     errors, warnings = await database_findings(session)
+    warnings += await producer_warnings(session, brokers)
     warnings += [
         f"an earlier release created the topic {each.name}. It is always empty, so tools that"
         f" read it see nothing and get no error. Run `aquifer topics delete {each.name}`."

@@ -11,8 +11,10 @@ from typing import Final
 from aquifer_core.bounds.records import RECORDS_PER_BATCH
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import (
+    BATCH_HEADER,
     BATCH_PREFIX,
     CODEC_MASK,
+    LOG_OVERHEAD_BYTES,
     MAGIC,
     CompressionCodec,
     TimestampType,
@@ -123,7 +125,11 @@ def check_batch_size(batch: RecordBatch, config: LogConfig) -> None:
         )
 
 
-def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
+def _only_batch(records: Buffer) -> RecordBatch:
+    if len(records) >= BATCH_HEADER.size:
+        header = BATCH_HEADER.unpack_from(records)
+        if header[3] == MAGIC and LOG_OVERHEAD_BYTES + header[1] == len(records):
+            return RecordBatch.with_header(records, header)
     if len(records) >= BATCH_PREFIX.size:
         _, length, _, magic = BATCH_PREFIX.unpack_from(records)
         if length > 0 and 0 <= magic < MAGIC:
@@ -131,7 +137,11 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
     batches = list(islice(iter_batches(records), 2))
     if len(batches) != 1:
         raise InvalidRecordError("a client must send exactly one record batch per partition")
-    batch = batches[0]
+    return batches[0]
+
+
+def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
+    batch = _only_batch(records)
     if batch.base_offset != 0:
         raise InvalidRecordError(f"a client's base offset must be 0, not {batch.base_offset}")
     check_batch_size(batch, config)
@@ -143,13 +153,14 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
 
 
 def _check_fields(batch: RecordBatch) -> None:
-    if batch.attributes & CODEC_MASK > CompressionCodec.ZSTD:
-        raise InvalidRecordError(f"unknown codec {batch.attributes & CODEC_MASK}")
-    if batch.record_count != batch.last_offset_delta + 1 or batch.record_count < 1:
+    attributes, count = batch.attributes, batch.record_count
+    if attributes & CODEC_MASK > CompressionCodec.ZSTD:
+        raise InvalidRecordError(f"unknown codec {attributes & CODEC_MASK}")
+    if count != batch.last_offset_delta + 1 or count < 1:
         raise InvalidRecordError(
-            f"record count {batch.record_count} does not match offset deltas 0..{batch.last_offset_delta}"
+            f"record count {count} does not match offset deltas 0..{batch.last_offset_delta}"
         )
-    if batch.attributes & PLACEHOLDER_MASK:
+    if attributes & PLACEHOLDER_MASK:
         raise InvalidRecordError("batch attribute bit 14 is reserved for diskless placeholders")
     if batch.is_control or batch.has_delete_horizon:
         raise InvalidRecordError("clients may not write control records or a delete horizon")
@@ -178,7 +189,8 @@ def _validate_records(
     deltas.discard(_NO_TIMESTAMP - base_ms)
     extremes = (base_ms + min(deltas), base_ms + max(deltas)) if deltas else ()
     allowed = _allowed_timestamps(config, now_ms)
-    if (config.compact and not keyed) or not all(each in allowed for each in extremes):
+    is_in_time = not extremes or (allowed.start <= extremes[0] and extremes[1] < allowed.stop)
+    if not is_in_time or (not keyed and config.compact):
         raise _record_errors(meter, batch, data, allowed, keys_required=config.compact)
     max_timestamp_ms = max((_NO_TIMESTAMP, *extremes))
     codec = _target_codec(batch, config)
