@@ -3,9 +3,11 @@
 import dataclasses
 import datetime
 import functools
+import itertools
 import struct
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from aquifer_core.bounds.bound import Bound
@@ -83,26 +85,37 @@ class Output:
 Writer = Callable[[Output, Any], None]
 _Field = tuple[str, Writer, bytes | None]
 """Name, writer and encoded default."""
+_Step = tuple[str, Callable[..., Any], Any]
+"""A field; or, without a name, the packer of consecutive numbers and the getter of their values."""
 
 
 @functools.cache
-def message_writer(schema: type[Any]) -> Writer:
+def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
     """The writer of a kio entity type, for descriptions as in `protocol.entities`."""
     flexible: bool = schema.__flexible__
     known = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
+    steps, numbers = _steps(schema, untagged)
     blank = blank_fields(schema)
     tagged_names = {name for name, _, _ in tagged.values()}
 
-    def write_message(out: Output, values: Mapping[str, Any]) -> None:
+    # In one function, because it runs for every element of every message.
+    def write_message(out: Output, values: Mapping[str, Any]) -> None:  # noqa: C901
         if type(values) is Sparse:
             values = blank | values
         if not known.issuperset(values):
             for name in values.keys() - known:
                 check_known(schema, name)
                 known.add(name)
-        for name, write, default in untagged:
-            if name in values:
+        if numbers:
+            values = {**numbers, **values}
+        for name, write, default in steps:
+            if not name:
+                try:
+                    out.tail += write(*default(values))
+                except KeyError as error:
+                    raise TypeError(f"{schema.__name__} requires the field {error}") from None
+            elif name in values:
                 write(out, values[name])
             elif default is None:
                 raise TypeError(f"{schema.__name__} requires the field {name!r}")
@@ -148,6 +161,29 @@ def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
             write = _field(kafka_type, hint, compact=compact)
             untagged.append((field.name, write, _default(field, write)))
     return untagged, dict(sorted(tagged.items()))
+
+
+def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], dict[str, Any]]:
+    """Merges consecutive numbers into one step. Also returns the defaults of those."""
+    layouts = {
+        field.name: _NUMBER_FORMATS.get(field.metadata.get("kafka_type", ""))
+        for field in dataclasses.fields(schema)
+        if typing.get_origin(without_none(field.type)) is not tuple
+    }
+    steps: list[_Step] = []
+    defaults = {}
+    for are_numbers, group in itertools.groupby(untagged, lambda each: bool(layouts.get(each[0]))):
+        fields = list(group)
+        if not are_numbers or len(fields) == 1:
+            steps += fields
+            continue
+        run = {name: str(layouts[name]) for name, _, _ in fields}
+        pack = struct.Struct(">" + "".join(layout[1:] for layout in run.values())).pack
+        steps.append(("", pack, itemgetter(*run)))
+        for name, _, default in fields:
+            if default is not None:
+                (defaults[name],) = struct.unpack(run[name], default)
+    return steps, defaults
 
 
 def _write_tags(out: Output, fields: Mapping[int, _Field], values: Mapping[str, Any]) -> None:
@@ -233,7 +269,13 @@ def _unsigned_varint(out: Output, value: int) -> None:
 
 
 def _compact_length(out: Output, length: int) -> None:
-    _unsigned_varint(out, length + 1)
+    length += 1
+    if length < 0x80:
+        out.tail.append(length)
+    elif length < 0x4000:
+        out.tail += bytes((length & 0x7F | 0x80, length >> 7))
+    else:
+        _unsigned_varint(out, length)
 
 
 def _sized(write_length: Writer, *, nullable: bool) -> Writer:
