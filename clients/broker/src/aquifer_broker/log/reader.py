@@ -33,33 +33,36 @@ async def read_log(
         OffsetOutOfRangeError: The offset is outside the local log.
         OSError: The disk failed.
     """
-    check_in_local_log(state, fetch_offset)
     offsets = state.offsets()
+    start, end = offsets.local_log_start_offset, offsets.log_end_offset
+    if not start <= fetch_offset <= end:
+        raise OffsetOutOfRangeError(
+            f"offset {fetch_offset} of {state.topic_id_partition} is outside the local log {start}..{end}",
+            metadata={"offset": str(fetch_offset), "start": str(start), "end": str(end)},
+        )
     aborted: Sequence[AbortedTransaction] | None = None
     if isolation is FetchIsolation.TXN_COMMITTED:
         aborted = ()
-    bound = state.upper_bound(isolation)
-    located = _locate(state, fetch_offset, isolation) if fetch_offset < bound else None
+    bound = offsets.bound(isolation)
+    located = _locate(state, fetch_offset, bound, isolation) if fetch_offset < bound else None
     if located is None:
         return LogRead(records=b"", offsets=offsets, aborted_transactions=aborted)
     segment, first = located
     position, first_end = first.position, first.end_position
-    end = _end_position(state, segment, bound)
+    segment_end = state.end_of(segment)
+    end = segment.size_bytes if bound >= segment_end else segment.position_of(bound)
     size = min(max_bytes, end - position)
     if size < first_end - position:
         # A batch larger than the limit is returned alone, or not at all.
         size = first_end - position if min_one_batch and first_end <= end else 0
+    elif isolation is FetchIsolation.LOG_END and position + size < end:
+        # A follower would drop the rest, which with large batches is up to half of what is sent.
+        size = segment.without_partial_batch(position, size)
     if size > 0 and isolation is FetchIsolation.TXN_COMMITTED:
         # A transaction whose marker was skipped would look unfinished, and hide its producer's next one.
         aborted = _aborted(state, segment, max(fetch_offset, first.base_offset), position, size)
-    in_older_segment = bound > state.end_of(segment)
-    return LogRead(
-        records=await segment.log_file.read(position, size) if size > 0 else b"",
-        offsets=offsets,
-        aborted_transactions=aborted,
-        available_bytes=end - position,
-        in_older_segment=in_older_segment,
-    )
+    records = await segment.log_file.read(position, size) if size > 0 else b""
+    return LogRead(records, offsets, aborted, end - position, bound > segment_end)
 
 
 async def read_materialised(
@@ -101,25 +104,11 @@ def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
     )
 
 
-def check_in_local_log(state: LogState, offset: int) -> None:
-    """Refuses offsets outside [local log start, log end].
-
-    Raises:
-        OffsetOutOfRangeError: It is outside.
-    """
-    start, end = state.local_log_start_offset, state.log_end_offset
-    if not start <= offset <= end:
-        raise OffsetOutOfRangeError(
-            f"offset {offset} of {state.topic_id_partition} is outside the local log {start}..{end}",
-            metadata={"offset": str(offset), "start": str(start), "end": str(end)},
-        )
-
-
 def _locate(
-    state: LogState, offset: int, isolation: FetchIsolation
+    state: LogState, offset: int, bound: int, isolation: FetchIsolation
 ) -> tuple[LogSegment, BatchLocation] | None:
     """The batch at which a read starts; gaps are skipped."""
-    bound, is_follower = state.upper_bound(isolation), isolation is FetchIsolation.LOG_END
+    is_follower = isolation is FetchIsolation.LOG_END
     found = None
     for segment in state.segments.from_offset(offset):
         if segment.base_offset >= bound:
@@ -132,18 +121,10 @@ def _locate(
     return found
 
 
-def _end_position(state: LogState, segment: LogSegment, bound: int) -> int:
-    """Position after the segment's last batch that is entirely below an offset."""
-    if bound >= state.end_of(segment):
-        return segment.size_bytes
-    place = segment.find(bound)
-    return segment.size_bytes if place is None else place.position
-
-
 def _logical_end(state: LogState, segment: LogSegment, bound: int) -> int:
     if (summary := state.segments.diskless.get(segment)) is not None:
         return summary.logical_positions[summary.number_of(bound)]
-    return _end_position(state, segment, bound)
+    return segment.size_bytes if bound >= state.end_of(segment) else segment.position_of(bound)
 
 
 def _aborted(

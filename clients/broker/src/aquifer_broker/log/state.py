@@ -119,12 +119,12 @@ class LogState:
     def offsets(self) -> LogOffsets:
         """All offsets at this moment."""
         return LogOffsets(
-            log_start_offset=self.log_start_offset,
-            local_log_start_offset=self.local_log_start_offset,
-            high_watermark=self.high_watermark,
-            last_stable_offset=self.last_stable_offset,
-            log_end_offset=self.log_end_offset,
-            highest_offset_in_remote_storage=self.highest_offset_in_remote_storage,
+            self.log_start_offset,
+            self.local_log_start_offset,
+            self.high_watermark,
+            self.last_stable_offset,
+            self.log_end_offset,
+            self.highest_offset_in_remote_storage,
         )
 
     def end_of(self, segment: LogSegment) -> int:

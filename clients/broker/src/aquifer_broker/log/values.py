@@ -1,4 +1,7 @@
-"""Argument and result types of a partition log."""
+"""Argument and result types of a partition log.
+
+Those made for each batch are named tuples, which are quicker to create than frozen dataclasses.
+"""
 
 # Producer state shares some of these with the batch coordinator.
 # ruff: noqa: PLC0414
@@ -6,7 +9,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -24,8 +27,7 @@ class FetchIsolation(IntEnum):
     TXN_COMMITTED = 2
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AppendInfo:
+class AppendInfo(NamedTuple):
     """Result of an append.
 
     Attributes:
@@ -45,8 +47,7 @@ class AppendInfo:
     duplicate: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogOffsets:
+class LogOffsets(NamedTuple):
     """All offsets of a log at one moment (KIP-405). -1 in `highest_offset_in_remote_storage`: none."""
 
     log_start_offset: int
@@ -56,9 +57,16 @@ class LogOffsets:
     log_end_offset: int
     highest_offset_in_remote_storage: int
 
+    def bound(self, isolation: FetchIsolation) -> int:
+        """Offset, exclusive, that a read may not pass."""
+        if isolation is FetchIsolation.HIGH_WATERMARK:
+            return self.high_watermark
+        return (
+            self.log_end_offset if isolation is FetchIsolation.LOG_END else self.last_stable_offset
+        )
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogRead:
+
+class LogRead(NamedTuple):
     """Result of a read.
 
     Attributes:

@@ -50,6 +50,8 @@ class Copy:
         self._version = -1
         self._last: RecordBatch | None = None
         self._is_doubted = False
+        # Whatever the journal has is committed, so an append and its high watermark wake readers once.
+        self.log.set_replicated(False)
 
     @property
     def is_ready(self) -> bool:
@@ -120,7 +122,6 @@ class Copy:
             await self._append(batches, bounds.leader_epoch)
         self._admit()
         end_offset = log.log_end_offset
-        log.set_high_watermark(end_offset)
         if bounds.log_start_offset > log.log_start_offset:
             start = min(bounds.log_start_offset, end_offset)
             await log.increase_log_start_offset(start, reason="the journal's log start")

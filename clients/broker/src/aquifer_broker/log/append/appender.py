@@ -1,11 +1,11 @@
 """Log append: validate, assign offsets, write, update state."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.placeholder import coordinates_of, is_placeholder, logical_size
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of, is_placeholder
 from aquifer_core.producers.entry import BatchMetadata
 
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
@@ -16,7 +16,7 @@ from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
-from aquifer_broker.log.values import AppendInfo, AppendOrigin
+from aquifer_broker.log.values import AppendedBatch, AppendInfo, AppendOrigin
 
 
 def append_records(
@@ -37,38 +37,62 @@ def append_records(
             log_start_offset=state.log_start_offset,
             size_bytes=0,
         )
+    batches = analyzed.batches
     # The data batches of one append come from one segment, so they are of one kind.
-    data = next((batch for batch in analyzed.batches if not batch.is_control), None)
-    is_diskless = None if data is None else is_placeholder(data)
+    is_diskless: bool | None = None
+    markers: list[EndTxnMarker | None] = []
+    places: list[Coordinates | None] = []
+    extra_bytes = 0
+    for batch in batches:
+        marker = stored = None
+        if batch.is_control:
+            marker = marker_of(batch)
+        else:
+            if is_diskless is None:
+                is_diskless = state.is_scratch or is_placeholder(batch)
+            if is_diskless:
+                stored = coordinates_of(batch)
+                extra_bytes += stored.size_bytes - batch.size_bytes
+        markers.append(marker)
+        places.append(stored)
     if state.is_scratch:
         # A marker holds its journal entry until it is tiered, so its segment must roll like the others.
         is_diskless = True
-    stored = None
-    if data is not None and is_diskless and origin is AppendOrigin.CLIENT:
-        stored = coordinates_of(data)
-        if (earlier := find_commit(state, stored)) is not None:
-            return earlier
-    markers = [marker_of(batch) for batch in analyzed.batches]
-    for batch, marker in zip(analyzed.batches, markers, strict=True):
-        duplicate = state.producers.check(batch, origin, marker)
-        if duplicate is not None:
+    if origin is not AppendOrigin.REPLICATION and (
+        earlier := _admit(state, batches, markers, places[0], origin)
+    ):
+        return earlier
+    plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
+    first_offset, last_offset = plan.batches[0].base_offset, plan.batches[-1].last_offset
+    segment = _segment_for(state, resources, plan, plan.size_bytes + extra_bytes, now_ms)
+    if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
+        segment = _change_kind(state, resources, first_offset, now_ms)
+    segment.append(plan.pieces, plan.batches, plan.size_bytes)
+    _update_state(state, segment, plan, zip(batches, plan.batches, markers, places, strict=True))
+    state.log_end_offset = last_offset + 1
+    return AppendInfo(
+        first_offset, last_offset, plan.log_append_time_ms, state.log_start_offset, plan.size_bytes
+    )
+
+
+def _admit(
+    state: LogState,
+    batches: Sequence[RecordBatch],
+    markers: Sequence[EndTxnMarker | None],
+    stored: Coordinates | None,
+    origin: AppendOrigin,
+) -> AppendInfo | None:
+    """A leader's checks. Returns the earlier result if the append is a repetition."""
+    if origin is not AppendOrigin.CLIENT:
+        stored = None
+    if stored is not None and (earlier := find_commit(state, stored)) is not None:
+        return earlier
+    for batch, marker in zip(batches, markers, strict=True):
+        if (duplicate := state.producers.check(batch, origin, marker)) is not None:
             return _duplicate_info(state, duplicate)
     if stored is not None:
         check_above_floor(state, stored)
-    plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
-    added_bytes = sum(map(logical_size, analyzed.batches)) if is_diskless else plan.size_bytes
-    segment = _segment_for(state, resources, plan, added_bytes, now_ms)
-    if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
-        segment = _change_kind(state, resources, plan.first_offset, now_ms)
-    segment.append(plan.pieces, plan.batches, plan.size_bytes)
-    _update_state(state, segment, plan, analyzed.batches, markers)
-    return AppendInfo(
-        first_offset=plan.first_offset,
-        last_offset=plan.last_offset,
-        log_append_time_ms=plan.log_append_time_ms,
-        log_start_offset=state.log_start_offset,
-        size_bytes=plan.size_bytes,
-    )
+    return None
 
 
 def _plan(
@@ -100,12 +124,12 @@ def _segment_for(
     is_corrupt = summary is not None and not summary.is_complete
     if is_corrupt or active.must_roll(
         state.config,
-        added_bytes=added_bytes + state.segments.logical_bytes_of(active) - active.size_bytes,
+        added_bytes=added_bytes if summary is None else added_bytes + summary.extra_bytes,
         max_timestamp_ms=plan.max_timestamp_ms,
-        last_offset=plan.last_offset,
+        last_offset=plan.batches[-1].last_offset,
         now_ms=now_ms,
     ):
-        return roll_log(state, resources, plan.first_offset)
+        return roll_log(state, resources, plan.batches[0].base_offset)
     return active
 
 
@@ -125,21 +149,19 @@ def _update_state(
     state: LogState,
     segment: LogSegment,
     plan: AppendPlan,
-    batches: Sequence[RecordBatch],
-    markers: Sequence[EndTxnMarker | None],
+    written: Iterable[tuple[RecordBatch, AppendedBatch, EndTxnMarker | None, Coordinates | None]],
 ) -> None:
     state.segments.size_bytes += plan.size_bytes
-    if (summary := state.segments.diskless.get(segment)) is not None:
-        for batch, appended in zip(batches, plan.batches, strict=True):
-            summary.add(batch, appended)
     for entry in plan.epochs:
         if state.leader_epochs.assign(entry.epoch, entry.start_offset):
             state.epochs_saved = False
-    for batch, appended, marker in zip(batches, plan.batches, markers, strict=True):
+    summary = state.segments.diskless.get(segment)
+    for batch, appended, marker, stored in written:
+        if summary is not None:
+            summary.add(appended, stored)
         completed = state.producers.apply(batch, appended, marker)
         if completed is not None and completed.is_aborted:
             segment.transaction_index.append(state.producers.aborted_transaction(completed))
-    state.log_end_offset = plan.last_offset + 1
 
 
 def _duplicate_info(state: LogState, duplicate: BatchMetadata) -> AppendInfo:

@@ -1,8 +1,7 @@
 """Builds the buffers of an append: patched batch headers and unmodified record bytes."""
 
 import struct
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.errors import StaleLeaderEpochError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -23,14 +22,14 @@ from aquifer_broker.log.values import AppendedBatch
 _LEADER_PART: Final = struct.Struct(">qii")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AppendPlan:
+class AppendPlan(NamedTuple):
     """An append that is ready to be written.
 
     Attributes:
         pieces: Buffers to write, in order, totalling `size_bytes`.
         batches: Final metadata of each batch.
         epochs: Leader epochs that begin with this append.
+        max_timestamp_ms: -1 when no record has one.
         log_append_time_ms: -1 when producers set the timestamps.
     """
 
@@ -38,22 +37,8 @@ class AppendPlan:
     batches: list[AppendedBatch]
     epochs: list[LeaderEpochEntry]
     size_bytes: int
-    log_append_time_ms: int = -1
-
-    @property
-    def first_offset(self) -> int:
-        """Offset of the first record."""
-        return self.batches[0].base_offset
-
-    @property
-    def last_offset(self) -> int:
-        """Offset of the last record, inclusive."""
-        return self.batches[-1].last_offset
-
-    @property
-    def max_timestamp_ms(self) -> int:
-        """Largest timestamp; -1 when there is none."""
-        return max(batch.max_timestamp_ms for batch in self.batches)
+    max_timestamp_ms: int
+    log_append_time_ms: int
 
 
 def plan_leader_append(
@@ -81,18 +66,15 @@ def plan_leader_append(
     append_time_ms = now_ms if timestamp_type is TimestampType.LOG_APPEND_TIME else -1
     pieces: list[Buffer] = []
     batches: list[AppendedBatch] = []
+    max_timestamp_ms = -1
     for batch in analyzed.batches:
         pieces += _patched(batch, next_offset, leader_epoch, append_time_ms)
         last_offset = next_offset + batch.last_offset_delta
         timestamp_ms = batch.max_timestamp_ms if append_time_ms < 0 else append_time_ms
         batches.append(AppendedBatch(next_offset, last_offset, batch.size_bytes, timestamp_ms))
-        next_offset = last_offset + 1
+        next_offset, max_timestamp_ms = last_offset + 1, max(max_timestamp_ms, timestamp_ms)
     return AppendPlan(
-        pieces=pieces,
-        batches=batches,
-        epochs=epochs,
-        size_bytes=analyzed.size_bytes,
-        log_append_time_ms=append_time_ms,
+        pieces, batches, epochs, analyzed.size_bytes, max_timestamp_ms, append_time_ms
     )
 
 
@@ -104,25 +86,24 @@ def plan_replica_append(
     Raises:
         OffsetsOutOfOrderError: An offset is below the end of the log or of the batch before.
     """
+    pieces: list[Buffer] = []
     batches: list[AppendedBatch] = []
     epochs: list[LeaderEpochEntry] = []
-    latest_epoch = leader_epochs.latest.epoch if leader_epochs.latest else -1
+    latest = leader_epochs.latest
+    latest_epoch, max_timestamp_ms = -1 if latest is None else latest.epoch, -1
     for batch in analyzed.batches:
-        if batch.base_offset < next_offset:
+        base_offset, last_offset, _, timestamp_ms = appended = AppendedBatch.of(batch)
+        if base_offset < next_offset:
             raise OffsetsOutOfOrderError(
                 f"{batch!r} from the leader starts below the next offset {next_offset}"
             )
         if batch.partition_leader_epoch > latest_epoch:
             latest_epoch = batch.partition_leader_epoch
-            epochs.append(LeaderEpochEntry(latest_epoch, batch.base_offset))
-        batches.append(AppendedBatch.of(batch))
-        next_offset = batch.next_offset
-    return AppendPlan(
-        pieces=[batch.data for batch in analyzed.batches],
-        batches=batches,
-        epochs=epochs,
-        size_bytes=analyzed.size_bytes,
-    )
+            epochs.append(LeaderEpochEntry(latest_epoch, base_offset))
+        pieces.append(batch.data)
+        batches.append(appended)
+        next_offset, max_timestamp_ms = last_offset + 1, max(max_timestamp_ms, timestamp_ms)
+    return AppendPlan(pieces, batches, epochs, analyzed.size_bytes, max_timestamp_ms, -1)
 
 
 def _patched(

@@ -1,6 +1,6 @@
 """Validation of record batches before they are appended to a log."""
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -12,8 +12,7 @@ from aquifer_broker.log.errors import RecordListTooLargeError
 from aquifer_broker.log.values import AppendOrigin
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AnalyzedRecords:
+class AnalyzedRecords(NamedTuple):
     """Validated record batches.
 
     Attributes:
@@ -52,10 +51,12 @@ def analyze_records(
                 raise CorruptRecordError(f"{batch!r} has a negative offset delta or record count")
             if origin is not AppendOrigin.REPLICATION:
                 check_batch_size(batch, config)
-    size_bytes = sum(batch.size_bytes for batch in batches)
+    size_bytes = 0
+    for batch in batches:
+        size_bytes += batch.size_bytes
     if origin is not AppendOrigin.REPLICATION:
         check_append_size(size_bytes, config)
-    return AnalyzedRecords(batches=batches, size_bytes=size_bytes)
+    return AnalyzedRecords(batches, size_bytes)
 
 
 def check_append_size(size_bytes: int, config: LogConfig) -> None:

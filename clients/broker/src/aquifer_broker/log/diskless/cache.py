@@ -102,6 +102,8 @@ class SegmentCache:
         """One or more leading batches of a range; None if the first is not cached."""
         pieces: list[Buffer] = []
         while batches and (piece := await self._read_run(source, batches)) is not None:
+            if not pieces and len(piece) == source.size_of(batches):
+                return piece
             pieces.append(piece)
             batches = batches[len(source.limited(batches, len(piece))) :]
         return b"".join(pieces) if len(pieces) > 1 else next(iter(pieces), None)
@@ -133,8 +135,15 @@ class SegmentCache:
             and isinstance(before.content, bytes)
             and len(before.content) < self._gather_bytes
         ):
-            self._evict(before)
+            added_bytes = len(data)
             batches, data = range(before.batches.start, batches.stop), before.content + data
+            if len(data) < self._gather_bytes and self._memory_bytes + added_bytes <= _MEMORY_BYTES:
+                before.batches = batches
+                before.content = self._in_memory[before] = data
+                self._in_memory.move_to_end(before)
+                self._memory_bytes += added_bytes
+                return
+            self._evict(before)
         if len(data) >= self._gather_bytes and self._try_disk(source, batches, data):
             return
         while self._in_memory and self._memory_bytes + len(data) > _MEMORY_BYTES:

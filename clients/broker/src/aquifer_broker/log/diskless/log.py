@@ -162,6 +162,9 @@ class DisklessLog:
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
             return None
+        active = state.segments.diskless.get(state.segments.active)
+        if active is not None and active.offsets[0] <= offset < active.offsets[-1]:
+            return active, range(active.number_of(offset), active.number_of(bound))
         for each in state.segments_in_step(offset):
             if each.base_offset >= bound:
                 break

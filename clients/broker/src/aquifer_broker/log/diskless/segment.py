@@ -18,6 +18,7 @@ logger = structlog.get_logger(__name__)
 # Far larger than a placeholder or control batch.
 _WINDOW_BYTES: Final = 4096
 _DIGEST_BYTES: Final = 4
+_NO_DIGEST: Final = bytes(_DIGEST_BYTES)
 
 
 class DisklessSegment:
@@ -58,7 +59,8 @@ class DisklessSegment:
                     elif not batch.is_control:
                         return found
                     validate_crc(batch)
-                    found.add(batch, AppendedBatch.of(batch))
+                    stored = None if batch.is_control else coordinates_of(batch)
+                    found.add(AppendedBatch.of(batch), stored)
         except CorruptRecordError as error:
             logger.error("segment_corrupt", path=str(segment.log_file.path), error=str(error))
         return found
@@ -93,21 +95,21 @@ class DisklessSegment:
                 " move the leadership and replace this replica"
             )
 
-    def add(self, batch: RecordBatch, appended: AppendedBatch) -> None:
-        """Records the next batch of the file."""
-        file, size_bytes, digest = None, batch.size_bytes, bytes(_DIGEST_BYTES)
-        if not batch.is_control:
-            stored = coordinates_of(batch)
+    def add(self, appended: AppendedBatch, stored: Coordinates | None) -> None:
+        """Records the next batch of the file: a placeholder with its coordinates, or a control batch."""
+        file, size_bytes, digest = None, appended.size_bytes, _NO_DIGEST
+        if stored is not None:
             file, size_bytes, digest = stored.file, stored.size_bytes, _digest(stored)
             self.newest_epoch = max(self.newest_epoch, file.epoch)
-            latest = self._latest_by_writer
-            latest[file.broker_id] = max(stored, latest.get(file.broker_id, stored))
+            latest = self._latest_by_writer.get(file.broker_id)
+            if latest is None or stored > latest:
+                self._latest_by_writer[file.broker_id] = stored
         self.files.append(file)
         self._digests += digest
         self.offsets.append(appended.last_offset + 1)
         self.max_timestamps.append(appended.max_timestamp_ms)
         self.logical_positions.append(self.logical_positions[-1] + size_bytes)
-        self._positions.append(self._positions[-1] + batch.size_bytes)
+        self._positions.append(self._positions[-1] + appended.size_bytes)
 
     def number_of(self, offset: int) -> int:
         """The batch that holds an offset; 0 below the segment, the batch count beyond it."""

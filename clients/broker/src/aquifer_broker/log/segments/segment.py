@@ -30,6 +30,7 @@ from aquifer_broker.log.segments.batch_scan import (
 )
 from aquifer_broker.log.segments.index_file import IndexFile
 from aquifer_broker.log.segments.log_file import LogFile
+from aquifer_broker.log.segments.recent_batches import RecentBatches
 from aquifer_broker.log.segments.transaction_index_file import TransactionIndexFile
 from aquifer_broker.log.values import AppendedBatch
 
@@ -52,6 +53,7 @@ class LogSegment:
         "_bytes_since_index_entry",
         "_index_interval_bytes",
         "_max_index_bytes",
+        "_recent",
         "_roll_jitter_ms",
         "base_offset",
         "created_ms",
@@ -93,6 +95,7 @@ class LogSegment:
         self.first_timestamp_ms: int | None = None
         self.created_ms = now_ms
         self._bytes_since_index_entry = 0
+        self._recent: RecentBatches | None = None
         self._roll_jitter_ms = random.randint(0, min(config.segment_jitter_ms, config.segment_ms))
         self.update_config(config)
 
@@ -138,15 +141,15 @@ class LogSegment:
         now_ms: int,
     ) -> bool:
         """Whether an append has to go into a new segment (`LogSegment.shouldRoll`)."""
-        size = self.size_bytes
-        if not size:
-            return not self._fits(last_offset)
+        if not 0 <= last_offset - self.base_offset <= _MAX_RELATIVE_OFFSET:
+            return True
+        if not (size := self.log_file.size_bytes):
+            return False
         return (
             size > min(config.segment_bytes, _MAX_SEGMENT_BYTES) - added_bytes
             or self._time_waited_ms(max_timestamp_ms, now_ms)
             > config.segment_ms - self._roll_jitter_ms
             or self._index_is_full()
-            or not self._fits(last_offset)
         )
 
     def append(
@@ -160,7 +163,10 @@ class LogSegment:
         position = self.log_file.append(pieces, size_bytes)
         for batch in batches:
             self.index_batch(batch, position)
+            if self._recent is None:
+                self._recent = RecentBatches(batch, position)
             position += batch.size_bytes
+            self._recent.add(batch.last_offset, position)
 
     def index_batch(self, batch: AppendedBatch, position: int) -> None:
         """Counts a batch of the file at a position and adds index entries when due."""
@@ -185,7 +191,7 @@ class LogSegment:
 
     def finish(self) -> bool:
         """Closes the segment for appends and completes its indexes; returns whether that changed a file."""
-        changed = self.prepare_end()
+        changed, self._recent = self.prepare_end(), None
         self.offset_index_file.finish()
         self.time_index_file.finish()
         return changed
@@ -204,7 +210,21 @@ class LogSegment:
 
     def find(self, offset: int) -> BatchLocation | None:
         """The first batch whose last offset is at or after an offset; None past the last batch."""
+        if self._recent is not None and (position := self._recent.position_of(offset)) is not None:
+            return next_batch(self.log_file, position)
         return find_batch(self.log_file, self.offset_index.lookup(offset).position, offset)
+
+    def position_of(self, offset: int) -> int:
+        """Where the batch that `find` returns begins; the size of the file past the last batch."""
+        if self._recent is not None and (position := self._recent.position_of(offset)) is not None:
+            return position
+        place = self.find(offset)
+        return self.size_bytes if place is None else place.position
+
+    def without_partial_batch(self, position: int, size: int) -> int:
+        """The size of the whole batches in a range, where that is known without reading it; otherwise `size`."""
+        end = 0 if self._recent is None else self._recent.boundary_below(position + size)
+        return end - position if end > position else size
 
     def find_records(self, offset: int, bound: int) -> BatchLocation | None:
         """As `find`, among the batches below `bound`: the first with records, or else the last empty one."""
@@ -255,7 +275,7 @@ class LogSegment:
 
     def truncate(self, offset: int) -> int:
         """Drops batches from the one that holds an offset on; returns the bytes dropped."""
-        place = self.find(offset)
+        place, self._recent = self.find(offset), None
         dropped = 0 if place is None else self.size_bytes - place.position
         self.offset_index_file.truncate(self.offset_index.truncated_size_bytes(offset))
         self.time_index_file.truncate(self.time_index.truncated_size_bytes(offset))
@@ -277,6 +297,7 @@ class LogSegment:
             file.path.write_bytes(b"")
             file.start_growing()
         self.transaction_index.reset()
+        self._recent = None
         self.max_timestamp_ms, self.offset_of_max_timestamp = -1, self.base_offset
         self.first_timestamp_ms = None
         self._bytes_since_index_entry = 0
@@ -352,12 +373,8 @@ class LogSegment:
         return now_ms - self.created_ms
 
     def _index_is_full(self) -> bool:
-        offsets = self._max_index_bytes // OFFSET_INDEX_ENTRY_BYTES
-        times = self._max_index_bytes // TIME_INDEX_ENTRY_BYTES
+        """As in Kafka, the time index keeps room for its final entry."""
         return (
-            self.offset_index_file.entry_count >= offsets
-            or self.time_index_file.entry_count >= times - 1
+            self.offset_index_file.size_bytes + OFFSET_INDEX_ENTRY_BYTES > self._max_index_bytes
+            or self.time_index_file.size_bytes + 2 * TIME_INDEX_ENTRY_BYTES > self._max_index_bytes
         )
-
-    def _fits(self, last_offset: int) -> bool:
-        return 0 <= last_offset - self.base_offset <= _MAX_RELATIVE_OFFSET
