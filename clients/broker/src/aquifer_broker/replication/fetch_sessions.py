@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -18,7 +17,12 @@ from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.protocol.messages.fetch import EpochEndOffset, FetchResponse, PartitionResponse
+from aquifer_broker.protocol.messages.fetch import (
+    EpochEndOffset,
+    FetchResponse,
+    PartitionResponse,
+    TopicResponse,
+)
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.throttle import ReplicationThrottle
@@ -27,8 +31,13 @@ _MAX_INT32: Final = 2**31 - 1
 _WATERMARK_LINGER_S: Final = 0.01
 """How long a new high watermark waits for records to travel with, which saves a round trip per append."""
 
-SessionKey = tuple[UUID | None, int]
-"""Topic id and partition."""
+SessionKey = tuple[int, int]
+"""Topic id and partition. A `UUID` is hashed and compared in Python, so this has its number."""
+
+
+def session_key(topic_id: UUID | None, partition: int) -> SessionKey:
+    """The key of a partition."""
+    return 0 if topic_id is None else topic_id.int, partition
 
 
 def next_session_epoch(epoch: int) -> int:
@@ -50,7 +59,8 @@ class _Entry:
 
     @property
     def watermarks(self) -> tuple[int, int]:
-        return self.partition.log.high_watermark, self.partition.log.log_start_offset
+        log = self.partition.log
+        return log.high_watermark, log.log_start_offset
 
 
 class _Session:
@@ -97,7 +107,8 @@ class _Session:
 
 class _Response:
     def __init__(self, max_bytes: int) -> None:
-        self.topics: defaultdict[UUID | None, list[PartitionResponse]] = defaultdict(list)
+        self.topics: list[TopicResponse] = []
+        self._partitions: dict[int, list[PartitionResponse]] = {}
         self.max_bytes = max_bytes
         self.size_bytes = 0
 
@@ -110,7 +121,11 @@ class _Response:
             "aborted_transactions": None,
             "records": b"",
         }
-        self.topics[topic_id].append(added)
+        number = 0 if topic_id is None else topic_id.int
+        if (partitions := self._partitions.get(number)) is None:
+            partitions = self._partitions[number] = []
+            self.topics.append({"topic_id": topic_id, "partitions": partitions})
+        partitions.append(added)
         return added
 
     def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> PartitionResponse:
@@ -154,10 +169,7 @@ class FetchSessions:
         return {
             "error_code": ErrorCode.none,
             "session_id": session.id,
-            "responses": [
-                {"topic_id": topic_id, "partitions": partitions}
-                for topic_id, partitions in response.topics.items()
-            ],
+            "responses": response.topics,
         }
 
     def _session_for(self, request: FetchRequest) -> _Session | ErrorCode:
@@ -178,7 +190,7 @@ class FetchSessions:
     def _apply_request(self, session: _Session, request: FetchRequest, response: _Response) -> None:
         for forgotten in request.forgotten_topics_data:
             for number in forgotten.partitions:
-                session.remove((forgotten.topic_id, number))
+                session.remove(session_key(forgotten.topic_id, number))
         named: dict[_Entry, None] = {}
         for topic in request.topics:
             for position in topic.partitions:
@@ -204,7 +216,7 @@ class FetchSessions:
     def _entry_for(
         self, session: _Session, topic_id: UUID | None, position: FetchPartition
     ) -> _Entry | ErrorCode:
-        key = (topic_id, position.partition)
+        key = session_key(topic_id, position.partition)
         entry = session.entries.get(key)
         epoch = position.current_leader_epoch
         if entry is not None and entry.position.current_leader_epoch == epoch:
@@ -344,4 +356,4 @@ def _reject(
         response.add_entry(entry, reason)
     else:
         response.add_entry(entry)["diverging_epoch"] = reason
-    session.remove((entry.topic_id, entry.position.partition))
+    session.remove(session_key(entry.topic_id, entry.position.partition))

@@ -2,15 +2,15 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Self
-from uuid import UUID
 
 import structlog
 from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
@@ -21,7 +21,7 @@ from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.entities import to_uuid
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication import metrics
-from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch
+from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch, session_key
 from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.settings import ReplicationSettings
@@ -173,7 +173,7 @@ class ReplicaFetcher:
         size_bytes = 0
         for topic in response.responses:
             for data in topic.partitions:
-                followed = self._session.get((topic.topic_id, data.partition_index))
+                followed = self._session.get(session_key(topic.topic_id, data.partition_index))
                 if followed is None or not followed.follower.is_current:
                     continue
                 size_bytes += len(data.records or b"")
@@ -186,8 +186,8 @@ class ReplicaFetcher:
 
     def _next_request(self) -> dict[str, Any]:
         context = self._context
-        named: defaultdict[UUID | None, list[dict[str, int]]] = defaultdict(list)
-        forgotten: defaultdict[UUID | None, list[int]] = defaultdict(list)
+        named: defaultdict[int, list[dict[str, int]]] = defaultdict(list)
+        forgotten: defaultdict[int, list[int]] = defaultdict(list)
         for key in tuple(self._changed):
             followed = self._followed.get(key)
             if followed is not None and (position := self._position(followed)) is not None:
@@ -206,10 +206,8 @@ class ReplicaFetcher:
             "max_bytes": self._settings.response_max_bytes,
             "session_id": self._session_id,
             "session_epoch": self._session_epoch,
-            "topics": [{"topic_id": key, "partitions": each} for key, each in named.items()],
-            "forgotten_topics_data": [
-                {"topic_id": key, "partitions": each} for key, each in forgotten.items()
-            ],
+            "topics": _topics(named),
+            "forgotten_topics_data": _topics(forgotten) if forgotten else (),
         }
 
     def _position(self, followed: _Followed) -> dict[str, int] | None:
@@ -334,4 +332,11 @@ class ReplicaFetcher:
 
 def _key(partition: Partition) -> SessionKey:
     tip = partition.topic_id_partition
-    return to_uuid(tip.topic_id), tip.partition
+    return session_key(to_uuid(tip.topic_id), tip.partition)
+
+
+def _topics(partitions: Mapping[int, object]) -> list[dict[str, object]]:
+    return [
+        {"topic_id": KafkaUuid(number.to_bytes(16)), "partitions": each}
+        for number, each in partitions.items()
+    ]
