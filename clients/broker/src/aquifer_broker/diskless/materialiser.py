@@ -1,6 +1,7 @@
 """Turns a replica's committed placeholders into records, without contacting another broker."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -40,6 +41,26 @@ _FEW_BYTES_DELAY_S: Final = 2.0
 _FEW_BYTES: Final = 32 << 10
 
 
+class _SharedTimer:
+    """Runs all callbacks in one step, so that the partitions of a WAL file share their reads of it."""
+
+    def __init__(self, interval_s: float) -> None:
+        self._interval_s = interval_s
+        self._callbacks: dict[Callable[[], None], None] = {}
+
+    def add(self, callback: Callable[[], None]) -> None:
+        """Calls back once, within the interval."""
+        if not self._callbacks:
+            asyncio.get_running_loop().call_later(self._interval_s, self._fire)
+        self._callbacks[callback] = None
+
+    def _fire(self) -> None:
+        loop = asyncio.get_running_loop()
+        callbacks, self._callbacks = self._callbacks, {}
+        for callback in callbacks:
+            loop.call_soon(callback)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MaterialiserResources:
     """Shared by all partitions of a broker. `memory` bounds the bytes being downloaded."""
@@ -49,6 +70,8 @@ class MaterialiserResources:
     metadata: RemoteLogMetadataManager
     tasks: BackgroundTasks
     memory: WeightedSemaphore = field(default_factory=lambda: WeightedSemaphore(_MEMORY_BYTES))
+    soon: _SharedTimer = field(default_factory=lambda: _SharedTimer(_FOLLOW_DELAY_S))
+    later: _SharedTimer = field(default_factory=lambda: _SharedTimer(_FEW_BYTES_DELAY_S))
 
 
 class Materialiser:
@@ -67,7 +90,6 @@ class Materialiser:
         self._followed_offset = self._log.log_end_offset
         self._log_bytes = self._log.size_bytes
         self._is_following = False
-        self._timer: asyncio.TimerHandle | None = None
         partition.subscribe(self._on_moved)
 
     def prepare(
@@ -101,58 +123,71 @@ class Materialiser:
     def _on_moved(self) -> None:
         log, cache = self._log, self._shared.cache
         # Every hosted log has a materialiser, so the cache also hears of the appends to classic topics.
-        cache.on_log_grown(max(0, log.size_bytes - self._log_bytes))
-        self._log_bytes, high_watermark = log.size_bytes, log.high_watermark
-        if not (log.diskless.segments and self._partition.is_leader and cache.has_room):
+        if (size_bytes := log.size_bytes) > self._log_bytes:
+            cache.on_log_grown(size_bytes - self._log_bytes)
+        self._log_bytes, high_watermark = size_bytes, log.high_watermark
+        if high_watermark == self._followed_offset:
+            return
+        if not (self._partition.is_leader and log.diskless.segments and cache.has_room):
             self._followed_offset = high_watermark
         elif self._followed_offset < high_watermark and not self._is_following:
             self._schedule_follow()
 
     def _schedule_follow(self) -> None:
-        """Partitions with few new bytes wait for the same moment, and then share their reads of each file."""
-        loop, log = asyncio.get_running_loop(), self._log
+        """Partitions with few new bytes wait longer, and then need fewer reads."""
         located = None
         # This runs among the log's listeners. `_follow` meets the same error.
         with suppress(AquiferError):
             located = self._unfollowed()
         if (
             located is None
-            or located[0].segment.base_offset != log.active_base_offset
+            or located[0].segment.base_offset != self._log.active_base_offset
             or located[0].size_of(located[1]) >= _FEW_BYTES
         ):
-            if self._timer is not None:
-                self._timer.cancel()
             self._is_following = True
-            self._timer = loop.call_later(_FOLLOW_DELAY_S, self._start_following)
-        elif self._timer is None:
-            due_s = (loop.time() // _FEW_BYTES_DELAY_S + 1) * _FEW_BYTES_DELAY_S
-            self._timer = loop.call_at(due_s, self._start_following)
+            self._shared.soon.add(self._follow)
+        else:
+            self._shared.later.add(self._follow_unless_begun)
 
     def _unfollowed(self) -> tuple[DisklessSegment, range] | None:
         return self._log.diskless.locate(self._followed_offset, FetchIsolation.HIGH_WATERMARK)
 
-    def _start_following(self) -> None:
-        self._timer, self._is_following = None, True
-        self._shared.tasks.start(self._follow())
+    def _follow_unless_begun(self) -> None:
+        if not self._is_following:
+            self._follow()
 
-    async def _follow(self) -> None:
-        log, cache = self._log, self._shared.cache
+    def _follow(self, ended: asyncio.Future[None] | None = None) -> None:
+        """Caches what was committed. It has no task of its own: the end of each download continues it."""
+        fill = None
         try:
-            while log.is_online and self._partition.is_leader and (located := self._unfollowed()):
-                segment, batches = located
-                if not batches:
-                    break
-                if not (gap := cache.missing(segment, batches)):
-                    self._followed_offset = segment.offsets[batches.stop]
-                    continue
-                if (segment, gap.start) in self._failures:
-                    break
-                if (fill := self.prepare(segment, gap)) is not None:
-                    await asyncio.shield(fill)
-                # A full cache may evict a download at once, so each round must advance.
-                self._followed_offset = segment.offsets[gap.start + 1]
+            if ended is None or not ended.cancelled():
+                fill = self._next_fill()
+        except AquiferError as error:
+            partition = str(self._log.topic_id_partition)
+            logger.error("wal_read_failed", partition=partition, error=str(error))
         finally:
-            self._followed_offset, self._is_following = log.high_watermark, False
+            self._is_following = fill is not None
+            if fill is None:
+                self._followed_offset = self._log.high_watermark
+            else:
+                fill.add_done_callback(self._follow)
+
+    def _next_fill(self) -> asyncio.Future[None] | None:
+        log, cache = self._log, self._shared.cache
+        while log.is_online and self._partition.is_leader and (located := self._unfollowed()):
+            segment, batches = located
+            if not batches:
+                break
+            if not (gap := cache.missing(segment, batches)):
+                self._followed_offset = segment.offsets[batches.stop]
+                continue
+            if (segment, gap.start) in self._failures:
+                break
+            # A full cache may evict a download at once, so each round must advance.
+            self._followed_offset = segment.offsets[gap.start + 1]
+            if (fill := self.prepare(segment, gap)) is not None:
+                return fill
+        return None
 
     def _fill_from_uploads(self, segment: DisklessSegment, gap: range) -> bool:
         """Caches the leading batches that this broker has uploaded lately. That needs no task, and a fetch no second pass."""
