@@ -23,6 +23,7 @@ from fixtures.broker.coordinated_cluster import running_coordinated_cluster
 from fixtures.broker.group_requests import set_configs, set_start_offset, share_request
 from fixtures.broker.logs import client_batch
 from fixtures.clients import kafka_clients
+from fixtures.clients.fetch_session import LONG_POLL, SessionConsumer
 from fixtures.clients.kafka_clients import in_thread
 from fixtures.clients.kafka_quotas import set_quota
 from fixtures.clients.long_polls import answered, long_fetch, long_share_fetch, waiting
@@ -271,6 +272,24 @@ async def test_a_fetch_waits_for_what_its_broker_acknowledged_but_not_forever(
     updates_flow.clear()
     await write(home, 1)
     assert (await home.fetch(0)).high_watermark == 5
+
+
+async def test_a_session_opens_a_copy_and_waits_for_what_its_broker_acknowledged(
+    topic, updates_flow, monkeypatch
+):
+    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 60)
+    home, guest = await topic.create()
+    consumer = SessionConsumer(guest.wire, topic.name)
+    assert await consumer.fetch({0: 0}) == {0: (0, [])}
+    task = await waiting(consumer.fetch(**LONG_POLL))
+    await write(home)
+    assert await answered(task) == {0: (1, [0])}
+    assert await consumer.fetch({0: 1}) == {}
+    updates_flow.clear()
+    await write(guest)
+    task = await waiting(consumer.fetch())
+    updates_flow.set()
+    assert await answered(task) == {0: (2, [1])}
 
 
 async def test_a_request_for_many_partitions_asks_the_coordinator_once(topic, monkeypatch):

@@ -1,5 +1,7 @@
 """All handlers by API."""
 
+from functools import partial
+
 from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.handlers.admin.acls import AclHandlers
 from aquifer_broker.handlers.admin.client_quotas import ClientQuotaHandlers
@@ -38,6 +40,7 @@ from aquifer_broker.handlers.fetch.backoff import FetchBackoff
 from aquifer_broker.handlers.fetch.forwarding import LeaderForwarding
 from aquifer_broker.handlers.fetch.handler import FetchHandler
 from aquifer_broker.handlers.fetch.list_offsets import ListOffsetsHandler
+from aquifer_broker.handlers.fetch.session_cache import SessionCache
 from aquifer_broker.handlers.groups.admin import (
     DeleteGroupsHandler,
     DescribeGroupsHandler,
@@ -90,26 +93,31 @@ from aquifer_broker.protocol.versions import ApiKey
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
     """One handler for every API of the version table, each behind its authorization rule."""
+    sessions = SessionCache(services)
     handlers = {
         api_key: authorized(services, api_key, handler)
-        for api_key, handler in _handlers(services, creation).items()
+        for api_key, handler in _handlers(services, creation, sessions).items()
     }
     # Outside the rules, so that denied requests are delayed too.
     return {
         **handlers,
         ApiKey.PRODUCE: throttled_produce(services, handlers[ApiKey.PRODUCE]),
-        ApiKey.FETCH: throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH])),
+        ApiKey.FETCH: partial(
+            sessions.serve, throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH]))
+        ),
         ApiKey.SHARE_FETCH: throttled_share_fetch(services, handlers[ApiKey.SHARE_FETCH]),
     }
 
 
-def _handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
+def _handlers(
+    services: BrokerServices, creation: TopicCreation, sessions: SessionCache
+) -> dict[ApiKey, Handler]:
     acls, credentials = AclHandlers(services.security), ScramCredentialHandlers(services.security)
     shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
     quotas = ClientQuotaHandlers(services.quotas)
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
-        ApiKey.FETCH: FetchHandler(services),
+        ApiKey.FETCH: FetchHandler(services, sessions),
         ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
         ApiKey.METADATA: MetadataHandler(services, creation),
         ApiKey.OFFSET_COMMIT: OffsetCommitHandler(services),

@@ -186,6 +186,7 @@ class Dispatcher:
         if client.is_broker or (size_bytes <= _SMALL_RESPONSE_BYTES and api_key not in _FETCHES):
             return Reply(buffers)
         # Without its records, a fetch response is at most about three times as large as its request.
+        # What a session adds to that is bounded by the size of all sessions.
         other_bytes = min(size_bytes, 3 * request_bytes) if api_key in _FETCHES else size_bytes
         if other_bytes <= _SMALL_RESPONSE_BYTES:
             budget.hold(size_bytes)

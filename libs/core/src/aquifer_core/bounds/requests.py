@@ -20,6 +20,14 @@ AUTO_CREATED_TOPICS: Final = Bound(
     "Topics created by one Metadata request", 1_000, "topics", "Ask again for the others."
 )
 
+FETCH_SESSION_PARTITIONS: Final = Bound(
+    "Partitions in the fetch sessions of a broker",
+    100_000,
+    "partitions",
+    "Spread the consumers over more brokers.",
+)
+"""Each takes about 1 KB. A consumer beyond it is served without a session."""
+
 RESPONSE_ELEMENTS: Final = Bound("Elements of a response", 3_000_000, "elements", _ASK_FOR_LESS)
 """Metadata takes seven for a partition with three replicas. Fetch responses are exempt."""
 

@@ -231,7 +231,7 @@ async def test_a_fetch_that_waits_does_not_continue_in_a_new_topic_of_the_same_n
     assert (await fetch_pass().read(replace(target, topic=new.topic_id_partition))).size_bytes
 
 
-async def test_a_fetch_that_asks_for_a_session_is_served_without_one(topic: WireTopic) -> None:
+async def test_a_fetch_that_asks_for_no_session_gets_none(topic: WireTopic) -> None:
     await topic.send_fetch(0)
     response = await topic.wire.receive(ApiKey.FETCH, 12)
     assert response.session_id == 0

@@ -88,8 +88,12 @@ class Copies:
         """Call before a producer is told of its batch, whose entry may reach the copy later."""
         if (copy := self._copies.get(key)) is not None:
             diskless = copy.log.diskless
+            was_behind = diskless.journal_if_behind
             diskless.acknowledged_end = max(diskless.acknowledged_end, end_offset)
             self._behind.add(copy)
+            if not was_behind and diskless.journal_if_behind:
+                # Fetch sessions must no longer take the partition for idle.
+                copy.partition.refresh()
 
     async def await_acknowledged(self) -> None:
         """See `JournalLink`."""

@@ -27,7 +27,7 @@ from aquifer_broker.replication.selector import follower_in_rack
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class FetchTarget:
     """A partition of a fetch request; `topic` is None for an unknown topic or an invalid partition."""
 
@@ -47,6 +47,7 @@ class PartitionRead:
     Attributes:
         remote: Set while the records have yet to come from remote storage.
         available_bytes: What the local read would have returned without any size limit.
+        is_idle: There is nothing to read, and will not be until the partition reports a change.
     """
 
     target: FetchTarget
@@ -60,6 +61,7 @@ class PartitionRead:
     preferred_replica: int | None = None
     leader_epoch: int = -1
     available_bytes: int = 0
+    is_idle: bool = False
 
     @property
     def size_bytes(self) -> int:
@@ -87,6 +89,8 @@ class FetchPass:
     A context manager: local records count toward the response budget until it exits.
 
     Attributes:
+        local_bytes: of the records that were read.
+        has_remote: a read needs remote storage.
         cut_short: records were left out that waiting would not add: they are in a later segment, or
             the response budget is used up.
         downloads: of diskless records that this fetch or the next one needs.
@@ -116,7 +120,8 @@ class FetchPass:
         self._remaining_bytes = max_bytes
         self._min_one_batch = True
         self._reads: list[PartitionRead] = []
-        self._held_bytes = 0
+        self.local_bytes = 0
+        self.has_remote = False
         self.cut_short = False
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
@@ -131,13 +136,12 @@ class FetchPass:
     def __exit__(self, *exc: object) -> None:
         for read in self._reads:
             read.records = b""
-        self._services.response_budget.release(self._held_bytes)
-        self._held_bytes = 0
+        self._services.response_budget.release(self.local_bytes)
+        self.local_bytes = 0
 
     async def read(self, target: FetchTarget) -> PartitionRead:
         """Reads one target; protocol errors are returned, not raised."""
         read = PartitionRead(target=target)
-        self._reads.append(read)
         hosted = self._locate(target)
         if isinstance(hosted, ErrorCode):
             read.error = hosted
@@ -150,8 +154,13 @@ class FetchPass:
             await journal.await_acknowledged()
         try:
             read.leader_epoch = hosted.leader_epoch
-            read.offsets = hosted.log.offsets
-            if not self._diverges(read, hosted) and not self._redirects(read, hosted):
+            read.offsets = offsets = hosted.log.offsets
+            if not (self._diverges(read, hosted) or self._redirects(read, hosted)):
+                if self._is_idle(hosted, offsets, target.fetch_offset):
+                    read.is_idle = True
+                    read.aborted = () if self._isolation is FetchIsolation.TXN_COMMITTED else None
+                    return read
+                self._reads.append(read)
                 await self._read_local(read, hosted)
         except OffsetOutOfRangeError:
             self._out_of_range(read, hosted)
@@ -163,6 +172,15 @@ class FetchPass:
         if read.diverging or read.error is ErrorCode.offset_out_of_range:
             await self._doubt(read, hosted)
         return read
+
+    def _is_idle(self, hosted: Partition, offsets: LogOffsets, offset: int) -> bool:
+        return (
+            offsets.bound(self._isolation) <= offset <= offsets.log_end_offset
+            and offsets.local_log_start_offset <= offset
+            and hosted.log.is_online
+            and hosted.serves_consumers
+            and hosted.log.diskless.journal_if_behind is None
+        )
 
     async def _doubt(self, read: PartitionRead, hosted: Partition) -> None:
         if hosted.log.config.is_coordinated:
@@ -199,7 +217,10 @@ class FetchPass:
         may_follow = self._rack is not None or self._stands_in(target.topic.topic)
         find = partitions.readable if may_follow else partitions.serving
         hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
-        if isinstance(hosted, Partition) and hosted.topic_id_partition != target.topic:
+        if (
+            isinstance(hosted, Partition)
+            and hosted.topic_id_partition.topic_id.raw != target.topic.topic_id.raw
+        ):
             # The topic was deleted while the fetch waited, and another has its name.
             return unknown
         return hosted
@@ -225,18 +246,19 @@ class FetchPass:
         read.offsets = result.offsets
         read.aborted = result.aborted_transactions
         read.available_bytes = result.available_bytes
-        self._spend(read.size_bytes)
-        self._services.response_budget.hold(read.size_bytes)
-        self._held_bytes += read.size_bytes
+        size_bytes = len(result.records)
+        self._spend(size_bytes)
+        self._services.response_budget.hold(size_bytes)
+        self.local_bytes += size_bytes
         self.cut_short |= result.in_older_segment or (
-            granted_bytes < wanted_bytes and read.size_bytes < read.available_bytes
+            granted_bytes < wanted_bytes and size_bytes < read.available_bytes
         )
 
     def _wanted_bytes(self, read: PartitionRead) -> int:
         return max(0, min(read.target.max_bytes, self._remaining_bytes))
 
     def _granted_bytes(self, wanted_bytes: int) -> int:
-        return self._services.response_budget.grant(wanted_bytes, self._held_bytes)
+        return self._services.response_budget.grant(wanted_bytes, self.local_bytes)
 
     def _spend(self, size_bytes: int) -> None:
         self._remaining_bytes -= size_bytes
@@ -271,6 +293,7 @@ class FetchPass:
                 reader=self._reader,
             )
             self._spend(size_bytes)
+            self.has_remote = True
         else:
             self.cut_short = True
 

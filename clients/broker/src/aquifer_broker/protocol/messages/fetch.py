@@ -34,6 +34,12 @@ class FetchTopic(Protocol):
     partitions: Sequence[FetchPartition]
 
 
+class ForgottenTopic(Protocol):
+    topic: Annotated[str, range(TOPIC_IDS_SINCE)]
+    topic_id: Annotated[UUID | None, TOPIC_IDS_SINCE]
+    partitions: Sequence[int]
+
+
 class ReplicaState(Protocol):
     replica_id: int
 
@@ -45,8 +51,10 @@ class FetchRequest(Protocol):
     min_bytes: int
     max_bytes: int
     isolation_level: int
+    session_id: Annotated[int, SESSIONS_SINCE]
     session_epoch: Annotated[int, SESSIONS_SINCE]
     topics: Sequence[FetchTopic]
+    forgotten_topics_data: Annotated[Sequence[ForgottenTopic], SESSIONS_SINCE]
     rack_id: Annotated[str, RACK_SINCE]
 
 
@@ -85,7 +93,7 @@ class FetchResponse(TypedDict):
     responses: Sequence[TopicResponse]
 
 
-def key_of(topic: FetchTopic, version: int) -> TopicKey:
+def key_of(topic: FetchTopic | ForgottenTopic, version: int) -> TopicKey:
     """How a request names a topic."""
     return topic.topic_id if version >= TOPIC_IDS_SINCE else topic.topic
 

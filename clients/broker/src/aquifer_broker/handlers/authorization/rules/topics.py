@@ -12,7 +12,6 @@ from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
     ElementRule,
     NextHandler,
-    failed_partitions,
     failed_topic,
     on_topic,
     with_body,
@@ -37,12 +36,6 @@ _OPTIONAL_AUTO_CREATION_SINCE: Final = 4
 
 ProduceAnswer = ProduceResponse | Deferred[ProduceResponse] | None
 NextProduce = Callable[[Call[ProduceRequest]], Awaitable[ProduceAnswer]]
-
-_FETCH: Final = ElementRule(
-    on_topic(Operation.READ),
-    failed_partitions(high_watermark=-1, records=b""),
-    response_field="responses",
-)
 
 
 async def produce(
@@ -103,9 +96,13 @@ async def _produce_partly(
 def fetch(
     call: Call[FetchRequest], access: Access, handler: NextHandler
 ) -> Awaitable[FetchResponse]:
-    """Read on each topic. The handler itself refuses a replica id from anyone but that broker."""
+    """Read on each topic, which in a session the request need not name. The handler itself refuses a replica id from anyone but that broker."""
     if replica_id_of(call.body, call.version) < 0:
-        return _FETCH(call, access, handler)
+
+        def may_read(name: str) -> bool:
+            return not access.check(Operation.READ, ResourceType.TOPIC, name)
+
+        return handler(replace(call, allows_topic=may_read))
     access.record((Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False)
     return handler(call)
 

@@ -1,0 +1,113 @@
+"""The topics and partitions of a Fetch response to a consumer."""
+
+from collections.abc import Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
+
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.fetch.read import PartitionRead
+from aquifer_broker.handlers.fetch.session import PAUSE_EVERY, FetchSession, SessionEntry
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.fetch import (
+    FetchRequest,
+    PartitionResponse,
+    TopicResponse,
+    key_of,
+    topic_response,
+)
+from aquifer_broker.protocol.pacing import Pace
+
+_KEY: Final = attrgetter("key")
+
+
+def watermarks_of(read: PartitionRead) -> tuple[int, int] | None:
+    """The high watermark and log start of a read. None after an error, so that its end is reported too."""
+    if read.error or read.offsets is None:
+        return None
+    return read.offsets.high_watermark, read.offsets.log_start_offset
+
+
+async def session_topics(
+    session: FetchSession, last_pass: Sequence[SessionEntry], pace: Pace
+) -> list[TopicResponse]:
+    """All partitions for a full fetch, and only those with news for an incremental one."""
+    if not session.is_full:
+        session.answered = [each for each in last_pass if _has_news(each)]
+    topics, count = [], 0
+    for key, entries in groupby(session.entries() if session.is_full else session.answered, _KEY):
+        partitions = []
+        for entry in entries:
+            partitions.append(entry.answer or _answer(session, entry))
+            if not (count := count + 1) % PAUSE_EVERY:
+                await pace.pause()
+        topics.append(topic_response(key, partitions))
+    for entry in last_pass:
+        if entry.read is not None and not entry.read.is_idle:
+            entry.read = None
+    return topics
+
+
+async def refused_topics(call: Call[FetchRequest], error: ErrorCode) -> list[TopicResponse]:
+    """All partitions of a request with one error."""
+    topics = []
+    for each in call.body.topics:
+        failed = await call.pace.map(lambda one: _failed(one.partition, error), each.partitions)
+        topics.append(topic_response(key_of(each, call.version), failed))
+        await call.pace.pause()
+    return topics
+
+
+def _has_news(entry: SessionEntry) -> bool:
+    read = entry.read
+    assert read is not None
+    return bool(read.records) or read.ends_the_wait or entry.sent != watermarks_of(read)
+
+
+def _answer(session: FetchSession, entry: SessionEntry) -> PartitionResponse:
+    read = entry.read
+    assert read is not None
+    answer, entry.sent = _partition(read), watermarks_of(read)
+    if read.is_idle and not session.id:
+        entry.answer = answer
+    elif read.records and not session.is_full:
+        session.move_to_end(entry)
+    return answer
+
+
+def _failed(partition: int, error: ErrorCode) -> PartitionResponse:
+    return {
+        "partition_index": partition,
+        "error_code": error,
+        "high_watermark": -1,
+        "last_stable_offset": -1,
+        "log_start_offset": -1,
+        "aborted_transactions": None,
+        "records": b"",
+    }
+
+
+def _partition(read: PartitionRead) -> PartitionResponse:
+    if (offsets := read.offsets) is None:
+        return _failed(read.target.partition, read.error)
+    answer: PartitionResponse = {
+        "partition_index": read.target.partition,
+        "error_code": read.error,
+        "high_watermark": offsets.high_watermark,
+        "last_stable_offset": offsets.last_stable_offset,
+        "log_start_offset": offsets.log_start_offset,
+        "aborted_transactions": None,
+        "records": read.records,
+    }
+    if read.aborted is not None:
+        answer["aborted_transactions"] = [
+            {"producer_id": each.producer_id, "first_offset": each.first_offset}
+            for each in read.aborted
+        ]
+    if read.preferred_replica is not None:
+        answer["preferred_read_replica"] = read.preferred_replica
+    if read.diverging is not None:
+        epoch, end_offset = read.diverging
+        answer["diverging_epoch"] = {"epoch": epoch, "end_offset": end_offset}
+    return answer

@@ -1,0 +1,194 @@
+"""The partitions that one consumer fetches, and which of them have changed since its last fetch."""
+
+import itertools
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from typing import Final
+
+from aquifer_core.bounds.services import TOPIC_NAME
+from aquifer_core.ids import TopicIdPartition
+
+from aquifer_broker.handlers.fetch.read import PartitionRead
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.protocol.messages.fetch import (
+    FetchPartition,
+    FetchRequest,
+    PartitionResponse,
+    key_of,
+)
+from aquifer_broker.replication.partition import Partition
+
+PAUSE_EVERY: Final = 64
+_RANK: Final = attrgetter("rank")
+
+
+class SessionEntry:
+    """One partition of a session.
+
+    Attributes:
+        position: As last named by the consumer.
+        topic: What `key` and the partition stood for when they were last looked up.
+        rank: Entries are read in this order.
+        read: The last read; between fetches, only one that found the partition idle.
+        answer: The response for an idle `read`, kept for the next full fetch.
+        sent: The high watermark and log start that the consumer knows.
+    """
+
+    __slots__ = (
+        "_hosted",
+        "_session",
+        "_unsubscribe",
+        "answer",
+        "key",
+        "position",
+        "rank",
+        "read",
+        "sent",
+        "topic",
+    )
+
+    def __init__(self, session: "FetchSession", key: TopicKey, position: FetchPartition) -> None:
+        self.key = key
+        self.position = position
+        self.topic: TopicIdPartition | None = None
+        self.rank = 0
+        self.read: PartitionRead | None = None
+        self.answer: PartitionResponse | None = None
+        self.sent: tuple[int, int] | None = None
+        self._session = session
+        self._hosted: Partition | None = None
+        self._unsubscribe: Callable[[], None] | None = None
+
+    def watch(self, hosted: Partition | None) -> None:
+        """Lets a partition, instead of the previous one, mark this entry as changed."""
+        if hosted is not self._hosted:
+            if self._unsubscribe is not None:
+                self._unsubscribe()
+            self._hosted = hosted
+            self._unsubscribe = None if hosted is None else hosted.subscribe(self._on_moved)
+
+    def _on_moved(self) -> None:
+        session = self._session
+        session.changed.add(self)
+        if session.on_moved is not None:
+            session.on_moved(self)
+
+
+class FetchSession:
+    """What a consumer fetches. It serves one request at a time.
+
+    An entry outside `changed` is idle: reading it again would give the same empty result.
+
+    Attributes:
+        id: 0 unless the consumer has a session in the sense of KIP-227.
+        epoch: Of the next incremental request.
+        is_full: The present request names all partitions, and its response must too.
+        has_long_name: A topic's name is longer than any that can exist.
+        answered: The entries in the response to the present request, if it is incremental.
+        on_moved: Set while a fetch waits.
+    """
+
+    def __init__(self) -> None:
+        self.id = self.epoch = self.size = 0
+        self.is_full = True
+        self.has_long_name = False
+        self.topics: dict[TopicKey, dict[int, SessionEntry]] = {}
+        self.changed: set[SessionEntry] = set()
+        self.answered: list[SessionEntry] = []
+        self.on_moved: Callable[[SessionEntry], None] | None = None
+        self._ranks = itertools.count(1)
+
+    def entries(self) -> Iterator[SessionEntry]:
+        """After a full request, in its order."""
+        return itertools.chain.from_iterable(map(dict.values, self.topics.values()))
+
+    def changed_in_order(self) -> list[SessionEntry]:
+        """What a pass has to read."""
+        return sorted(self.changed, key=_RANK)
+
+    def move_to_end(self, entry: SessionEntry) -> None:
+        """Gives the other partitions their turn at a limited response."""
+        entry.rank = next(self._ranks)
+
+    def doubt_all(self) -> None:
+        """Makes the next pass look up and read every partition."""
+        for entry in self.entries():
+            entry.topic = None
+            self.changed.add(entry)
+
+    def take_back_answer(self) -> None:
+        """Call if the consumer does not get the response that was made."""
+        for entry in self.answered:
+            entry.sent = None
+        self.changed.update(self.answered)
+
+    async def update(self, call: Call[FetchRequest], *, is_full: bool) -> None:
+        """Applies what a request names and forgets."""
+        self.is_full, self.answered = is_full, []
+        first_rank, named = next(self._ranks), 0
+        for number, requested in enumerate(call.body.topics, 1):
+            if requested.partitions:
+                key = key_of(requested, call.version)
+                entries = self._entries_of(key)
+                for position in requested.partitions:
+                    self._name(entries, key, position)
+                    if not (named := named + 1) % PAUSE_EVERY:
+                        await call.pace.pause()
+            if not number % PAUSE_EVERY:
+                await call.pace.pause()
+        if not is_full:
+            await self._forget(call)
+        elif self.size > named:
+            unnamed = [each for each in self.entries() if each.rank < first_rank]
+            await call.pace.map(self._remove, unnamed)
+
+    def suspend(self) -> None:
+        """Lets go of all partitions, so that their appends cost nothing until the next fetch."""
+        for entry in self.entries():
+            entry.watch(None)
+            entry.read = entry.answer = None
+        self.doubt_all()
+
+    def close(self) -> None:
+        """Ends the session."""
+        for entry in self.entries():
+            entry.watch(None)
+        self.topics, self.changed, self.answered, self.size = {}, set(), [], 0
+
+    def _entries_of(self, key: TopicKey) -> dict[int, SessionEntry]:
+        entries = self.topics[key] = self.topics.pop(key, {})
+        if not entries and isinstance(key, str) and len(key.encode()) > TOPIC_NAME.most:
+            self.has_long_name = True
+        return entries
+
+    def _name(
+        self, entries: dict[int, SessionEntry], key: TopicKey, position: FetchPartition
+    ) -> None:
+        entry = entries.pop(position.partition, None)
+        if entry is None:
+            entry = SessionEntry(self, key, position)
+            self.size += 1
+            self.changed.add(entry)
+        elif entry.position != position:
+            entry.position = position
+            self.changed.add(entry)
+        entries[position.partition] = entry
+        if self.is_full or not entry.rank:
+            entry.rank = next(self._ranks)
+
+    async def _forget(self, call: Call[FetchRequest]) -> None:
+        for forgotten in call.body.forgotten_topics_data:
+            entries = self.topics.get(key_of(forgotten, call.version), {})
+            numbers = entries.keys() & forgotten.partitions
+            await call.pace.map(self._remove, [entries[each] for each in numbers])
+            await call.pace.pause()
+
+    def _remove(self, entry: SessionEntry) -> None:
+        entry.watch(None)
+        self.changed.discard(entry)
+        self.size -= 1
+        entries = self.topics[entry.key]
+        del entries[entry.position.partition]
+        if not entries:
+            del self.topics[entry.key]

@@ -1,0 +1,234 @@
+"""Opens, continues and ends the fetch sessions of consumers (KIP-227, Kafka's FetchManager)."""
+
+import secrets
+import time
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, cast
+
+from aquifer_core.bounds.requests import FETCH_SESSION_PARTITIONS
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.diskless.zones import zone_of
+from aquifer_broker.handlers.fetch.session import FetchSession
+from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.fetch import (
+    RACK_SINCE,
+    SESSIONS_SINCE,
+    TOPIC_IDS_SINCE,
+    FetchRequest,
+    FetchResponse,
+    replica_id_of,
+)
+from aquifer_broker.replication.fetch_sessions import next_session_epoch
+
+_OPENING: Final = 0
+_SESSIONLESS: Final = -1
+_MAX_ID: Final = 2**31 - 1
+_EVICTABLE_AFTER_S: Final = 120.0
+"""As in Kafka."""
+_SESSION_WEIGHT: Final = 4
+"""A session itself takes the memory of this many partitions."""
+_REREAD_S: Final = 20.0
+"""Idle partitions are read this often, which keeps the copies of coordinated ones open."""
+
+NextFetch = Callable[[Call[FetchRequest]], Awaitable[Any]]
+
+
+@dataclass(slots=True, eq=False)
+class _Slot:
+    """A session in the cache.
+
+    Attributes:
+        client: The connection that last used it; None once that has ended or turned to another session.
+        circumstances: All that a read depends on, but that no partition reports.
+    """
+
+    session: FetchSession = field(default_factory=FetchSession)
+    client: Client | None = None
+    unwatch: Callable[[], None] = lambda: None
+    principal: str | None = None
+    by_id: bool = False
+    weight: int = 0
+    is_busy: bool = False
+    used_s: float = 0.0
+    circumstances: tuple[object, ...] = ()
+
+
+class SessionCache:
+    """Keeps sessions while there is room.
+
+    A connection that asks for none gets one too, without an id, so that its idle partitions are not read again.
+    """
+
+    def __init__(
+        self, services: BrokerServices, now_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._services = services
+        self._now_s = now_s
+        self._by_id: dict[int, _Slot] = {}
+        # Both have the least recently used first.
+        self._by_client: OrderedDict[Client, _Slot] = OrderedDict()
+        self._suspended: OrderedDict[_Slot, None] = OrderedDict()
+        self._weight = 0
+        self._changes = 0
+        services.view.on_change(self._on_change)
+        services.logs.on_config_changed(self._on_change)
+        services.logs.on_log_dir_offline(self._on_change)
+
+    def session_of(self, client: Client) -> FetchSession:
+        """The session of a consumer's request that is inside `serve`."""
+        return self._by_client[client].session
+
+    async def serve(self, fetch: NextFetch, call: Call[FetchRequest]) -> FetchResponse:
+        """Brings the session up to date, and lets `fetch` answer. A response without a session id was throttled."""
+        body, version = call.body, call.version
+        if replica_id_of(body, version) >= 0:
+            return cast(FetchResponse, await fetch(call))
+        epoch = body.session_epoch if version >= SESSIONS_SINCE else _SESSIONLESS
+        # Only the epoch makes a fetch incremental; kafka-go sends the id -1.
+        is_full = epoch in (_OPENING, _SESSIONLESS)
+        slot = self._slot_for(call, is_full=is_full)
+        if isinstance(slot, ErrorCode):
+            return {"error_code": slot, "responses": ()}
+        session, slot.is_busy, is_kept = slot.session, True, False
+        try:
+            await session.update(call, is_full=is_full)
+            has_room = self._make_room(slot)
+            if not (has_room or is_full):
+                return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
+            if epoch == _OPENING and has_room:
+                self._give_id(slot, call)
+            elif not session.size:
+                # As in Kafka, a session ends with its last partition.
+                self._take_id(slot)
+            session.epoch = next_session_epoch(epoch)
+            self._check_circumstances(slot, call)
+            response: FetchResponse = await fetch(call)
+            if "session_id" not in response:
+                self._on_throttled(slot, response)
+            is_kept = has_room
+            return response
+        finally:
+            slot.is_busy, slot.used_s = False, self._now_s()
+            if not is_kept:
+                self._drop(slot)
+            elif call.client.gone:
+                self._suspend(slot)
+
+    def _slot_for(self, call: Call[FetchRequest], *, is_full: bool) -> _Slot | ErrorCode:
+        """Also makes it the connection's. A full fetch ends the session that it names."""
+        client = call.client
+        named = self._by_id.get(call.body.session_id) if call.version >= SESSIONS_SINCE else None
+        if named is not None and named.principal != client.principal:
+            named = None
+        own = self._by_client.get(client)
+        if is_full:
+            if named is not None:
+                self._take_id(named)
+            slot = own if own is not None and not own.session.id else _Slot()
+        elif named is None:
+            return ErrorCode.fetch_session_id_not_found
+        elif named.is_busy or named.session.epoch != call.body.session_epoch:
+            return ErrorCode.invalid_fetch_session_epoch
+        elif named.by_id != (call.version >= TOPIC_IDS_SINCE):
+            return ErrorCode.fetch_session_topic_id_error
+        else:
+            slot = named
+        if slot is not own:
+            if own is not None:
+                self._suspend(own)
+            self._unlink(slot)
+            slot.client, slot.unwatch = client, client.watch(partial(self._on_hurry, slot))
+            self._by_client[client] = slot
+        self._by_client.move_to_end(client)
+        return slot
+
+    def _check_circumstances(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+        body, version = call.body, call.version
+        circumstances = (
+            self._changes,
+            # The port spreads the sessions over the interval.
+            (self._now_s() + call.client.port) // _REREAD_S,
+            self._services.security.cache.index,
+            call.client.principal,
+            zone_of(call.request.client_id) is None,
+            version,
+            body.isolation_level,
+            hash(body.rack_id) if version >= RACK_SINCE else None,
+        )
+        if circumstances != slot.circumstances:
+            slot.circumstances = circumstances
+            slot.session.doubt_all()
+
+    def _on_throttled(self, slot: _Slot, response: FetchResponse) -> None:
+        slot.session.take_back_answer()
+        # An empty response to a full fetch cannot open a session.
+        if slot.session.is_full:
+            self._take_id(slot)
+        response["session_id"] = slot.session.id
+
+    def _make_room(self, slot: _Slot) -> bool:
+        """Counts a session if it fits, at the cost of those that are no longer used."""
+        most, weight = FETCH_SESSION_PARTITIONS.most, slot.session.size + _SESSION_WEIGHT
+        if slot.session.has_long_name or weight > most:
+            return False
+        unused_since_s = self._now_s() - _EVICTABLE_AFTER_S
+        while self._suspended and (first := next(iter(self._suspended))).used_s < unused_since_s:
+            self._drop(first)
+        while self._weight - slot.weight + weight > most:
+            candidates = (each for each in self._by_client.values() if not each.is_busy)
+            oldest = next(iter(self._suspended), None) or next(candidates, None)
+            if oldest is None or (oldest.client is not None and oldest.used_s >= unused_since_s):
+                return False
+            self._drop(oldest)
+        self._weight += weight - slot.weight
+        slot.weight = weight
+        return True
+
+    def _give_id(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+        while (session_id := secrets.randbelow(_MAX_ID) + 1) in self._by_id:
+            pass
+        self._by_id[session_id], slot.session.id = slot, session_id
+        slot.principal, slot.by_id = call.client.principal, call.version >= TOPIC_IDS_SINCE
+
+    def _take_id(self, slot: _Slot) -> None:
+        if slot.client is None:
+            self._drop(slot)
+        else:
+            self._by_id.pop(slot.session.id, None)
+            slot.session.id = 0
+
+    def _suspend(self, slot: _Slot) -> None:
+        """A session with an id can continue on another connection."""
+        if slot.session.id:
+            self._unlink(slot)
+            slot.session.suspend()
+            slot.circumstances = ()
+            self._suspended[slot] = None
+        else:
+            self._drop(slot)
+
+    def _drop(self, slot: _Slot) -> None:
+        self._unlink(slot)
+        self._by_id.pop(slot.session.id, None)
+        self._weight -= slot.weight
+        slot.session.close()
+
+    def _unlink(self, slot: _Slot) -> None:
+        self._suspended.pop(slot, None)
+        if slot.client is not None:
+            slot.unwatch()
+            del self._by_client[slot.client]
+            slot.client = None
+
+    def _on_hurry(self, slot: _Slot) -> None:
+        if slot.client is not None and slot.client.gone and not slot.is_busy:
+            self._suspend(slot)
+
+    def _on_change(self, _what: object) -> None:
+        self._changes += 1
