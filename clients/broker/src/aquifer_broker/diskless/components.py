@@ -49,6 +49,7 @@ _INTERVAL_S: Final = 1.0
 _DRAIN_S: Final = 2.0
 _REGISTER_DELAY_S: Final = 0.1
 _MAX_REFRESHES: Final = 8
+_LOGS_PER_TURN: Final = 16
 
 Register = Callable[[WalFileId, int, Sequence[TopicIdPartition]], Awaitable[None]]
 """Tells the WAL File Manager of a file, with its size and partitions."""
@@ -227,7 +228,7 @@ class DisklessComponents:
                 group.create_task(refresh(log))
 
     async def _maintain(self) -> None:
-        for log in self._diskless_logs():
+        for number, log in enumerate(self._diskless_logs(), 1):
             try:
                 await self._maintain_log(log)
             except AquiferError as error:
@@ -236,7 +237,9 @@ class DisklessComponents:
                     partition=str(log.topic_id_partition),
                     error=str(error),
                 )
-            await asyncio.sleep(0)
+            # An iteration of the event loop costs more than the check of a log.
+            if not number % _LOGS_PER_TURN:
+                await asyncio.sleep(0)
         self.cache.retain({each for log in self._diskless_logs() for each in log.diskless.segments})
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
