@@ -33,6 +33,24 @@ async def test_least_recently_used_is_evicted_first() -> None:
     assert cache.used_bytes == 30
 
 
+async def test_an_unread_prefetched_chunk_is_passed_over_once() -> None:
+    cache = ChunkCache(20)
+    cache.complete(cache.add_ahead(key(0), 10), bytes(10))
+    kept = []
+    for number in range(1, 5):
+        await loaded(cache, number)
+        kept.append([each for each in range(5) if cache.find(key(each))])
+    assert kept == [[0, 1], [0, 2], [0, 3], [3, 4]]
+
+
+async def test_unread_prefetched_chunks_make_room_when_nothing_else_can() -> None:
+    cache = ChunkCache(20)
+    for number in range(2):
+        cache.complete(cache.add_ahead(key(number), 10), bytes(10))
+    await loaded(cache, 2, 20)
+    assert cache.used_bytes == 20
+
+
 async def test_chunks_in_use_stay_and_newcomers_wait_their_turn() -> None:
     """Over budget means wait, never grow."""
     cache = ChunkCache(20)

@@ -171,9 +171,13 @@ class RemoteStorage(RemoteStorageManager):
         metadata: RemoteLogSegmentMetadata,
         start_position: int,
         end_position: int | None = None,
+        *,
+        may_continue: bool = False,
     ) -> AsyncGenerator[memoryview, None]:
-        """The original log's bytes of a range of positions."""
-        return self._reader.fetch_log_segment(metadata, start_position, end_position)
+        """The original log's bytes of a range of positions; `may_continue` reads ahead past its end."""
+        return self._reader.fetch_log_segment(
+            metadata, start_position, end_position, may_continue=may_continue
+        )
 
     async def fetch_records(
         self,

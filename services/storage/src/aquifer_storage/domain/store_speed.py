@@ -2,9 +2,11 @@
 
 import math
 from collections import deque
+from itertools import islice
 from typing import Final
 
 _SAMPLES: Final = 128
+_LATEST_SAMPLES: Final = 5
 _MIN_TRANSFER_BYTES: Final = 512 << 10
 _TARGET_BYTES_PER_S: Final = 512e6
 """Rate that one reader or copy should be able to reach: about what one process can verify and send."""
@@ -26,6 +28,14 @@ class Samples:
         if self._sorted is None:
             self._sorted = sorted(self._values) or [0.0]
         return self._sorted[int(len(self._sorted) * fraction)]
+
+    def expected(self) -> float:
+        """Return the median, or that of the last few values if it is higher.
+
+        The median alone follows a store that has become slower only after a gigabyte of reads.
+        """
+        latest = sorted(islice(reversed(self._values), _LATEST_SAMPLES)) or [0.0]
+        return max(self.quantile(0.5), latest[len(latest) // 2])
 
 
 class StoreSpeed:
@@ -54,8 +64,8 @@ class StoreSpeed:
 
     def parallel_gets(self, size_bytes: int) -> int:
         """Concurrent GETs of this size that sustain the target rate; at least two."""
-        latency_s = self.latency_s.quantile(0.5)
-        return _connections(latency_s / size_bytes + self._download_s_per_byte.quantile(0.5))
+        latency_s = self.latency_s.expected()
+        return _connections(latency_s / size_bytes + self._download_s_per_byte.expected())
 
     def parallel_parts(self) -> int:
         """Concurrent part uploads that sustain the target rate; at least two."""

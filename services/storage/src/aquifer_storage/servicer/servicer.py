@@ -63,7 +63,10 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
         at = request.start_position
-        async with aclosing(self._storage.fetch_log_segment(metadata, at, end)) as found:
+        found = self._storage.fetch_log_segment(
+            metadata, at, end, may_continue=request.may_continue
+        )
+        async with aclosing(found):
             async for data in found:
                 for piece in encoded_pieces(pb.FetchLogSegmentResponse, at, data):
                     yield piece

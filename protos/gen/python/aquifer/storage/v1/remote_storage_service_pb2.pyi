@@ -285,10 +285,15 @@ class FetchLogSegmentRequest(_message.Message):
     METADATA_FIELD_NUMBER: _builtins.int
     START_POSITION_FIELD_NUMBER: _builtins.int
     END_POSITION_FIELD_NUMBER: _builtins.int
+    MAY_CONTINUE_FIELD_NUMBER: _builtins.int
     start_position: _builtins.int
     """First position, inclusive."""
     end_position: _builtins.int
     """Last position, inclusive; absent: to the end. Clamped to the segment size."""
+    may_continue: _builtins.bool
+    """The caller may go on after `end_position` with another request, so the service reads ahead from the store as for a range
+    without an end. The response is the same.
+    """
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """Metadata of the segment."""
@@ -299,10 +304,11 @@ class FetchLogSegmentRequest(_message.Message):
         metadata: _segment_pb2.RemoteLogSegmentMetadata | None = ...,
         start_position: _builtins.int = ...,
         end_position: _builtins.int | None = ...,
+        may_continue: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_end_position", b"_end_position", "end_position", b"end_position", "metadata", b"metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_position", b"_end_position", "end_position", b"end_position", "metadata", b"metadata", "start_position", b"start_position"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_position", b"_end_position", "end_position", b"end_position", "may_continue", b"may_continue", "metadata", b"metadata", "start_position", b"start_position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_position: _TypeAlias = _typing.Literal["end_position"]  # noqa: Y015
     _WhichOneofArgType__end_position: _TypeAlias = _typing.Literal["_end_position", b"_end_position"]  # noqa: Y015

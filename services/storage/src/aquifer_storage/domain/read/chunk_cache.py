@@ -34,6 +34,7 @@ class ChunkEntry:
         pins: readers that use it or wait for it; a pinned chunk stays.
         has_room: whether its bytes are counted.
         is_prefetching: being loaded ahead of its readers.
+        is_awaited: loaded ahead, not read yet, and not passed over for eviction yet.
     """
 
     key: ChunkKey
@@ -42,14 +43,16 @@ class ChunkEntry:
     pins: int = 0
     has_room: bool = False
     is_prefetching: bool = False
+    is_awaited: bool = False
 
 
 class ChunkCache:
     """Caches chunks within a byte capacity that includes chunks being loaded.
 
-    Unpinned chunks are evicted in LRU order. Requested chunks wait for space in FIFO order. Prefetched chunks
-    get space immediately or not at all, and those still loading fill at most half the capacity. A chunk above the
-    capacity is admitted alone. Failed loads are not cached.
+    Unpinned chunks are evicted in LRU order. A prefetched chunk that has not been read is passed over once, because
+    it is older than the chunks that its reader has just finished. Requested chunks wait for space in FIFO order.
+    Prefetched chunks get space immediately or not at all, and those still loading fill at most half the capacity.
+    A chunk above the capacity is admitted alone. Failed loads are not cached.
     """
 
     def __init__(self, capacity_bytes: int) -> None:
@@ -86,7 +89,7 @@ class ChunkCache:
             return None
         entry = self.add(key, size_bytes)
         self._occupy(entry)
-        entry.is_prefetching = True
+        entry.is_prefetching = entry.is_awaited = True
         self.prefetching_bytes += size_bytes
         return entry
 
@@ -122,6 +125,7 @@ class ChunkCache:
     def pin(self, entry: ChunkEntry) -> None:
         """Keep a chunk until `unpin`, and count it as used."""
         entry.pins += 1
+        entry.is_awaited = False
         if self._entries.get(entry.key) is entry:
             self._entries.move_to_end(entry.key)
 
@@ -143,18 +147,29 @@ class ChunkCache:
         if lacking <= 0:
             return True
         victims = []
+        spared: deque[ChunkEntry] = deque()
         for entry in self._entries.values():
             if lacking <= 0:
                 break
-            if entry.has_room and entry.loaded.done() and not entry.pins:
+            if not entry.has_room or not entry.loaded.done() or entry.pins:
+                continue
+            if entry.is_awaited:
+                spared.append(entry)
+            else:
                 victims.append(entry)
                 lacking -= entry.size_bytes
+        while lacking > 0 and spared:
+            victims.append(spared.popleft())
+            lacking -= victims[-1].size_bytes
         left_bytes = self.used_bytes - sum(victim.size_bytes for victim in victims)
         if lacking > 0 and left_bytes:
             return False
         for victim in victims:
             self._drop(victim)
             self._release_if_done(victim)
+        for entry in spared:
+            entry.is_awaited = False
+            self._entries.move_to_end(entry.key)
         return True
 
     def end_prefetch(self, entry: ChunkEntry) -> None:

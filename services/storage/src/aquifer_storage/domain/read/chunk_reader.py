@@ -81,6 +81,7 @@ class ChunkReader:
             chunk_bytes=segment.size_bytes(number),
             wanted_bytes=wanted_bytes,
             now_s=asyncio.get_running_loop().time(),
+            is_cached=self.cache.find(segment.key(number)) is not None,
         )
         if not self._has_spare_requests():
             plan = plan._replace(request_bytes=self._options.read_size_bytes)

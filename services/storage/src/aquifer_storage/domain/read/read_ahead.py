@@ -1,7 +1,7 @@
 """Detects sequential readers and sizes their requests to the store."""
 
 import math
-from collections import deque
+from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -18,6 +18,7 @@ _GROWTH: Final = 4
 _MAX_AHEAD_S: Final = 8
 _FAR_LATENCY_S: Final = 0.015
 _SEEK_REQUESTS: Final = 3
+_ACTIVE_S: Final = 5
 
 
 class ReadPlan(NamedTuple):
@@ -64,7 +65,7 @@ class ReadAhead:
 
     A window grows with the bytes read, up to what hides the store's latency and per-connection
     bandwidth. Readers share half the cache in proportion to their rates, so that prefetched chunks
-    are read before they are evicted.
+    are read before they are evicted. A seek has no rate, so its share depends on the number of partitions being read.
     """
 
     def __init__(self, options: StorageOptions, speed: StoreSpeed) -> None:
@@ -72,6 +73,7 @@ class ReadAhead:
         self._speed = speed
         self._readers: LRUCache[tuple[TopicIdPartition, int], _Reader] = LRUCache(_MAX_POSITIONS)
         self._total = _Rate()
+        self._active_s: OrderedDict[TopicIdPartition, float] = OrderedDict()
 
     def plan(
         self,
@@ -81,28 +83,26 @@ class ReadAhead:
         chunk_bytes: int,
         wanted_bytes: int,
         now_s: float,
+        is_cached: bool = True,
     ) -> ReadPlan:
         """Record the read of a chunk by a caller that wants `wanted_bytes` after it."""
         options = self._options
         request_bytes = options.read_size_bytes
         wanted_bytes = min(wanted_bytes, max(options.read_ahead_bytes, request_bytes))
+        self._note_active(partition, now_s)
         reader = self._readers.get((partition, offsets.start))
         if reader is None or reader.positions[-1] != offsets.start:
             if (partition, offsets.stop) in self._readers:
-                return ReadPlan(wanted_bytes, wanted_bytes, request_bytes)
+                # Read before. If it is still cached, loading is left to the plan of the next new chunk.
+                if is_cached:
+                    return ReadPlan(0, 0, request_bytes)
+                return self._seek(chunk_bytes, wanted_bytes)
             reader = _Reader()
         read_bytes = reader.read_bytes
         rate, total = reader.rate.add(chunk_bytes, now_s), self._total.add(chunk_bytes, now_s)
         self._advance(reader, partition, offsets.stop, chunk_bytes)
         if not read_bytes:
-            if self._speed.latency_s.quantile(0.5) < _FAR_LATENCY_S:
-                return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
-            # Use several connections, and let the last run on to cover the next fetches.
-            tail_bytes = min(options.read_ahead_bytes, request_bytes // 4)
-            share = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
-            return ReadPlan(
-                wanted_bytes, wanted_bytes + tail_bytes, min(request_bytes, share), is_seek=True
-            )
+            return self._seek(chunk_bytes, wanted_bytes)
         window = min(
             options.read_ahead_bytes,
             self._speed.parallel_gets(request_bytes) * request_bytes,
@@ -117,6 +117,26 @@ class ReadAhead:
         window = min(window, _GROWTH * read_bytes)
         trigger_bytes = max(wanted_bytes, window - request_bytes, window // 4)
         return ReadPlan(trigger_bytes, max(wanted_bytes, window), request_bytes, is_sequential=True)
+
+    def _seek(self, chunk_bytes: int, wanted_bytes: int) -> ReadPlan:
+        options = self._options
+        request_bytes = options.read_size_bytes
+        # A quarter, because the seeks that came first had fewer to share with.
+        spare_bytes = options.chunk_cache_bytes // 4 // len(self._active_s) - wanted_bytes
+        if spare_bytes <= 0 or self._speed.latency_s.expected() < _FAR_LATENCY_S:
+            return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
+        # Use several connections, and let the last run on to cover the next fetches.
+        tail_bytes = min(options.read_ahead_bytes, request_bytes // 4, spare_bytes)
+        share = (chunk_bytes + wanted_bytes) // _SEEK_REQUESTS + 1
+        return ReadPlan(
+            wanted_bytes, wanted_bytes + tail_bytes, min(request_bytes, share), is_seek=True
+        )
+
+    def _note_active(self, partition: TopicIdPartition, now_s: float) -> None:
+        self._active_s[partition] = now_s
+        self._active_s.move_to_end(partition)
+        while next(iter(self._active_s.values())) < now_s - _ACTIVE_S:
+            self._active_s.popitem(last=False)
 
     def _advance(
         self, reader: _Reader, partition: TopicIdPartition, offset: int, size_bytes: int

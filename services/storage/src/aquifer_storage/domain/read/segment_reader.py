@@ -43,7 +43,12 @@ class SegmentReader:
         self._chunks = chunks
 
     async def fetch_log_segment(
-        self, metadata: RemoteLogSegmentMetadata, start_position: int, end_position: int | None
+        self,
+        metadata: RemoteLogSegmentMetadata,
+        start_position: int,
+        end_position: int | None,
+        *,
+        may_continue: bool = False,
     ) -> AsyncGenerator[memoryview, None]:
         """Yield the log's bytes of a range of positions, chunk by chunk."""
         if start_position < 0 or (end_position is not None and end_position < start_position):
@@ -61,7 +66,7 @@ class SegmentReader:
             )
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         numbers = segment.table.chunks_between(start_position, end - 1)
-        wanted_end, is_bounded = end, end_position is not None
+        wanted_end, is_bounded = end, end_position is not None and not may_continue
         if not is_bounded:
             # Kafka names no end. Its index points up to a batch early; it reads one fetch from there.
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
