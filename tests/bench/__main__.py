@@ -1,9 +1,12 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `coordinator`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
+python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
+
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `everyday` and `far`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.
@@ -26,6 +29,7 @@ from bench.compaction import measure as measure_compaction
 from bench.coordinator import measure as measure_coordinator
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
+from bench.everyday import parts as everyday
 from bench.far import parts as far
 from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
@@ -61,11 +65,15 @@ AREAS: dict[str, dict[str, Measure]] = {
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
+    "everyday": {part: partial(everyday.measure, [part]) for part in everyday.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
+TOGETHER = {"far": far.measure, "everyday": everyday.measure}
+"""Areas whose chosen parts are measured in one call."""
 LONG = frozenset(
     {
         "coordinator",
+        "everyday",
         "metadata_topic",
         "new_broker",
         "far",
@@ -92,9 +100,13 @@ def main() -> None:
         chosen = [part for name in names for part in _parts(name)]
     except KeyError as error:
         parser.error(f"there is no {error.args[0]}")
-    if shared := [label.removeprefix("far.") for label, _ in chosen if label.startswith("far.")]:
-        chosen = [each for each in chosen if not each[0].startswith("far.")]
-        chosen.append(("far", partial(far.measure, shared)))
+    for area, measure in TOGETHER.items():
+        prefix = f"{area}."
+        if shared := [
+            label.removeprefix(prefix) for label, _ in chosen if label.startswith(prefix)
+        ]:
+            chosen = [each for each in chosen if not each[0].startswith(prefix)]
+            chosen.append((area, partial(measure, shared)))
     configure_logging(LogSettings(level=LogLevel.ERROR), "bench")
     started = time.monotonic()
     figures: dict[str, float] = json.loads(OUTPUT.read_text()) if OUTPUT.exists() else {}

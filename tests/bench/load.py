@@ -30,6 +30,11 @@ def create_topic(
         future.result(_CLIENT_S)
 
 
+def delete_topic(bootstrap: str, topic: str) -> None:
+    admin = AdminClient({"bootstrap.servers": bootstrap})
+    admin.delete_topics([topic])[topic].result(_CLIENT_S)
+
+
 def set_topic_config(bootstrap: str, topic: str, config: Mapping[str, str]) -> None:
     admin = AdminClient({"bootstrap.servers": bootstrap})
     entries = [

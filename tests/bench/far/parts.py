@@ -1,7 +1,8 @@
 """Cold reads and copies with a distant store, on Apache Kafka with the plugin, the broker node and the peer.
 
 The parts share one stack and produce each topic once. Figures without a side in their name are the
-plugin's. AQUIFER_BENCH_SIDES selects sides; AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
+plugin's. AQUIFER_BENCH_SIDES selects sides, and AQUIFER_BENCH_ROUNDS sets the rounds.
+AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from bench.kafka.rounds import seeks_ms, tiered
 from bench.kafka.sides import Side
 from bench.manager.latency import percentile
 from bench.replication import _scaled as scaled
+from bench.rounds import round_count, round_ratios
 from bench.tiered_topics import restart
 from fixtures.kafka_wire import KafkaWire
 
@@ -57,7 +59,8 @@ class _Topic:
 class _Run:
     def __init__(self, suite, sides, relay):
         self._suite, self._sides, self._relay = suite, sides, relay
-        self._samples = defaultdict(list)
+        self.samples = defaultdict(list)
+        self._rounds = range(scaled(round_count()))
         self._peer_read_s = {}
 
     async def warm_up(self):
@@ -66,21 +69,17 @@ class _Run:
             await self._seek(topic, topic.first_seeks() * scaled(5), NEAR, pause_s=0)
             for _ in range(scaled(3)):
                 await asyncio.to_thread(load.consume, topic.side.bootstrap, topic.name, topic.ends)
-        self._samples.clear()
+        self.samples.clear()
         self._relay.use(FAR)
-        self._samples["raw_get_ms"] = await asyncio.to_thread(self._raw_gets_ms)
+        self.samples["raw_get_ms"].append(await asyncio.to_thread(self._raw_gets_ms))
 
     async def seeks(self):
         topics = await self._topics("4p", 4, 5, 32 * MIB)
         for topic in topics:
             await self._first_bytes(topic, "")
-        for topic in topics:
-            await self._prepare(topic, FAR)
-            found = await asyncio.to_thread(
-                seeks_ms, topic.side.bootstrap, topic.name, topic.later_seeks()[:41]
-            )
-            self._add(topic, "consumer_seek_ms", *found)
-            self._peer_read_s[topic.name] = time.monotonic()
+        for _ in self._rounds:
+            for topic in topics:
+                await self._consumer_seeks(topic)
         for topic in topics:
             await self._consume(topic, "4p", FAR)
         for topic in topics:
@@ -99,44 +98,38 @@ class _Run:
         topics = await self._topics("1p", 1, 4, 128 * MIB)
         for topic in topics:
             await self._first_bytes(topic, "_1p")
-        for number in range(scaled(3)):
+        for number in self._rounds:
             for label, model in (("1p", FAR), ("1p_near", NEAR), ("1p_slow", SLOW)):
                 for topic in topics:
-                    if not number or (model != SLOW and topic.side.name != "peer"):
+                    if not number or model == FAR or (model == NEAR and topic.side.name != "peer"):
                         await self._consume(topic, label, model)
 
     async def cold_64p(self):
-        topics = await self._topics("64p", 64, 1, 6 * MIB)
-        for topic in topics:
-            await self._consume(topic, "64p", FAR)
+        """Every round has new topics, because Kafka keeps the indexes that it has read."""
+        for number in self._rounds:
+            topics = await self._topics("64p", 64, 1, 6 * MIB, suffix=f"-{number}")
+            for topic in topics:
+                await self._consume(topic, "64p", FAR)
+            for topic in topics if number != self._rounds[-1] else ():
+                await asyncio.to_thread(load.delete_topic, topic.side.bootstrap, topic.name)
 
     async def large_segments(self):
         [topic] = await self._topics("1gib", 1, 1, GIB, sides=self._sides[:1])
         await self._first_bytes(topic, "_1gib")
         await self._consume(topic, "1gib", FAR)
 
-    def figures(self):
-        """Medians, their spread, and the ratios whose terms have been measured."""
-        found = {}
-        for name, values in self._samples.items():
-            found[name] = statistics.median(values)
-            if len(values) > 1:
-                found |= {f"{name}_p{each}": percentile(values, each) for each in (10, 90)}
-        for name, over, under in _ratios():
-            if over in found and found.get(under):
-                found[name] = found[over] / found[under]
-        return found
-
     def _add(self, topic, name, *values):
         side = topic.side.name
-        self._samples[name if side == "kafka" else f"{side}_{name}"] += values
+        self.samples[name if side == "kafka" else f"{side}_{name}"].append(values)
 
-    async def _topics(self, label, partitions, segments, segment_bytes, model=FAR, *, sides=None):
+    async def _topics(
+        self, label, partitions, segments, segment_bytes, model=FAR, *, sides=None, suffix=""
+    ):
         self._relay.use(model)
         segment_bytes = max(MIB, scaled(segment_bytes))
         topics = []
         for side in sides or self._sides:
-            name, config = f"{side.name}-{label}", {"segment.bytes": str(segment_bytes)}
+            name, config = f"{side.name}-{label}{suffix}", {"segment.bytes": str(segment_bytes)}
             await asyncio.to_thread(load.create_topic, side.bootstrap, name, partitions, config)
             # Record overhead makes the last segment roll.
             total_bytes = partitions * segments * segment_bytes
@@ -163,6 +156,19 @@ class _Run:
         self._add(topic, f"first_byte_uncached{suffix}_ms", *uncached)
         cached = await self._seek(topic, topic.later_seeks()[:30], FAR)
         self._add(topic, f"first_byte{suffix}_ms", *cached)
+
+    async def _consumer_seeks(self, topic):
+        """The chunks of all seeks would fit into our cache, so it is emptied and the chunk tables are loaded again."""
+        if topic.side.name != "peer":
+            await restart(self._suite, "storage")
+            await self._seek(topic, topic.first_seeks(), FAR, pause_s=0)
+        await self._prepare(topic, FAR)
+        positions, (_, received) = topic.later_seeks()[:41], self._relay.counts()
+        found = await asyncio.to_thread(seeks_ms, topic.side.bootstrap, topic.name, positions)
+        received = self._relay.counts()[1] - received
+        self._add(topic, "consumer_seek_ms", *found)
+        self._add(topic, "downloaded_mb_per_consumer_seek", received / 1e6 / len(positions))
+        self._peer_read_s[topic.name] = time.monotonic()
 
     async def _slow_seeks(self, topic, label):
         count = scaled(150 if topic.side.name == "kafka" else 101)
@@ -232,7 +238,20 @@ async def measure(parts):
         await run.warm_up()
         for part in parts:
             await getattr(run, part)()
-            yield run.figures()
+            yield figures(run.samples)
+
+
+def figures(samples):
+    """Medians, their spread, and the ratios whose terms have been measured. A sample is the values of one round."""
+    found, rounds = {}, defaultdict(dict)
+    for name, of_rounds in samples.items():
+        values = list(itertools.chain(*of_rounds))
+        found[name] = statistics.median(values)
+        if len(values) > 1:
+            found |= {f"{name}_p{each}": percentile(values, each) for each in (10, 90)}
+        for number, of_round in enumerate(of_rounds):
+            rounds[number][name] = statistics.median(of_round)
+    return found | round_ratios(rounds.values(), _ratios())
 
 
 async def _fetch(wire, topic, partition, offset):

@@ -1,0 +1,59 @@
+"""Unchanged applications on Apache Kafka, classic topics and both kinds of diskless topics.
+
+A part is a side, a load, or SIDE_LOAD. Each round gives every chosen pair a new cluster, and a ratio compares
+trials of one round. AQUIFER_BENCH_ROUNDS sets the rounds; AQUIFER_BENCH_SCALE below 1 shortens warm-up and measurement.
+"""
+
+from collections import defaultdict
+
+from aquifer_standalone.kafka.installation import KafkaUnavailableError, install
+from bench.everyday.trial import LOADS, SIDES, measure_trial
+from bench.rounds import round_count, round_ratios, with_range
+from rich.console import Console
+
+_PAIRS = [(side, load) for load in LOADS for side in SIDES]
+PARTS = (*SIDES, *LOADS, *(f"{side}_{load}" for side, load in _PAIRS))
+
+
+def chosen_pairs(parts):
+    """Each side and load that a part names, once."""
+    return [(side, load) for side, load in _PAIRS if {side, load, f"{side}_{load}"} & set(parts)]
+
+
+async def measure(parts):
+    """Yield all figures so far after each trial."""
+    console, pairs = Console(stderr=True), chosen_pairs(parts)
+    rounds = [{} for _ in range(round_count())]
+    try:
+        installation = await install()
+    except KafkaUnavailableError as error:
+        console.print(f"everyday is left out: {error}")
+        return
+    for number, found in enumerate(rounds):
+        for side, load in reversed(pairs) if number % 2 else pairs:
+            trial = await measure_trial(installation, side, LOADS[load])
+            shown = ", ".join(f"{name} {value:.2f}" for name, value in trial.items())
+            console.out(f"round {number + 1}, {side}_{load}: {shown}", highlight=False)
+            found.update({f"{side}_{load}_{name}": value for name, value in trial.items()})
+            yield figures(rounds)
+
+
+def figures(rounds):
+    """Medians with their range, and the ratios whose terms have been measured."""
+    samples = defaultdict(list)
+    for found in rounds:
+        for name, value in found.items():
+            samples[name].append(value)
+    summary = round_ratios(rounds, _ratios())
+    for name, values in samples.items():
+        summary |= with_range(name, values)
+    return summary
+
+
+def _ratios():
+    for side in SIDES:
+        p99 = f"{side}_paced_{{}}p_ack_ms_p99".format
+        yield f"{side}_p99_1000p_over_30p", p99(1000), p99(30)
+    for side in SIDES[1:]:
+        for name, figure in (("unpaced", "unpaced_30p_mb_s"), ("p50", "paced_30p_ack_ms_p50")):
+            yield f"{side}_{name}_over_kafka", f"{side}_{figure}", f"kafka_{figure}"
