@@ -3,13 +3,16 @@ package io.aquifer.kafka.storage;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Iterator;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
 
 /**
@@ -20,10 +23,11 @@ final class KeptTransfers implements AutoCloseable {
     /**
      * The byte range of a transfer.
      *
+     * @param partition its partition.
      * @param segment its segment.
      * @param endInclusive its last position; null for the end of the segment.
      */
-    record Range(Uuid segment, Long endInclusive) {
+    record Range(TopicIdPartition partition, Uuid segment, Long endInclusive) {
     }
 
     private static final class Kept {
@@ -44,14 +48,15 @@ final class KeptTransfers implements AutoCloseable {
     private final long underWayBytes;
     private final long leastNanos;
     private final Set<Kept> all = new LinkedHashSet<>();
+    private final Map<TopicIdPartition, Long> readNanos = new LinkedHashMap<>();
     private final ScheduledThreadPoolExecutor scheduler;
     private long bytes;
     private long continued;
 
     /**
      * @param longest how long a transfer is kept.
-     * @param mostBytes total memory limit; the oldest transfer is evicted first.
-     * @param underWayBytes bytes in flight per transfer, besides those that it holds.
+     * @param mostBytes total memory limit.
+     * @param underWayBytes most bytes in flight per transfer, besides those that it holds.
      * @param least minimum time to its deadline for a transfer to be reused.
      */
     KeptTransfers(Duration longest, long mostBytes, long underWayBytes, Duration least) {
@@ -72,6 +77,11 @@ final class KeptTransfers implements AutoCloseable {
         return mostBytes == 0 ? 0 : Transfer.KEPT_BYTES;
     }
 
+    /** Whether the memory suffices for a paused stream of every partition that is being read. */
+    synchronized boolean hasRoomForStreams() {
+        return readNanos.size() * (2L * Transfer.KEPT_BYTES + underWayBytes) <= mostBytes;
+    }
+
     /** Takes a transfer that can continue at a position, or null. */
     Transfer take(Range range, long position) {
         List<Transfer> tooOld = new ArrayList<>();
@@ -82,22 +92,32 @@ final class KeptTransfers implements AutoCloseable {
         }
     }
 
-    /** Keeps a transfer for reuse, or closes it. */
+    /**
+     * Keeps a transfer for reuse, or closes it. The newest ones make room: partitions are read in turn, so the oldest
+     * is needed next, and evicting it would make every read miss.
+     */
     void keep(Range range, Transfer transfer) {
+        transfer.trim();
+        long neededBytes = transfer.heldBytes() + Math.min(underWayBytes, transfer.outstandingBytes());
+        if (neededBytes > mostBytes) {
+            transfer.close();
+            return;
+        }
         List<Transfer> superfluous = new ArrayList<>();
         synchronized (this) {
-            Kept kept = new Kept(range, transfer, transfer.heldBytes() + underWayBytes);
+            Kept kept = new Kept(range, transfer, neededBytes);
             try {
                 kept.expiry = scheduler.schedule(() -> expired(kept), longestMs, TimeUnit.MILLISECONDS);
             } catch (RejectedExecutionException closed) {
                 superfluous.add(transfer);
             }
             if (superfluous.isEmpty()) {
-                all.add(kept);
                 bytes += kept.bytes;
+                List<Kept> others = new ArrayList<>(all);
                 while (bytes > mostBytes) {
-                    superfluous.add(removed(all.iterator().next()));
+                    superfluous.add(removed(others.remove(others.size() - 1)));
                 }
+                all.add(kept);
             }
         }
         superfluous.forEach(Transfer::close);
@@ -138,6 +158,7 @@ final class KeptTransfers implements AutoCloseable {
     }
 
     private synchronized Transfer taken(Range range, long position, List<Transfer> tooOld) {
+        noteRead(range.partition());
         for (Iterator<Kept> each = List.copyOf(all).iterator(); each.hasNext();) {
             Kept kept = each.next();
             if (!kept.range.equals(range) || !kept.transfer.reaches(position)) {
@@ -152,6 +173,16 @@ final class KeptTransfers implements AutoCloseable {
             tooOld.add(transfer);
         }
         return null;
+    }
+
+    private void noteRead(TopicIdPartition partition) {
+        long now = System.nanoTime();
+        readNanos.remove(partition);
+        readNanos.put(partition, now);
+        Iterator<Long> oldest = readNanos.values().iterator();
+        while (now - oldest.next() > TimeUnit.MILLISECONDS.toNanos(longestMs)) {
+            oldest.remove();
+        }
     }
 
     private void expired(Kept kept) {

@@ -1,6 +1,7 @@
 package io.aquifer.kafka.storage;
 
 import io.aquifer.kafka.rpc.RpcException;
+import java.util.Arrays;
 import java.util.zip.CRC32C;
 
 /**
@@ -17,6 +18,12 @@ record Piece(long position, byte[] data, int crc32c) {
         return position + data.length;
     }
 
+    /** A copy of the bytes from a position on. */
+    Piece from(long start) {
+        byte[] rest = Arrays.copyOfRange(data, (int) (start - position), data.length);
+        return new Piece(start, rest, crcOf(rest));
+    }
+
     /**
      * Checks that nothing was lost or changed on the way.
      *
@@ -26,10 +33,14 @@ record Piece(long position, byte[] data, int crc32c) {
         if (position != expectedPosition) {
             throw RpcException.damaged("a chunk starts at " + position + " instead of " + expectedPosition);
         }
-        CRC32C crc = new CRC32C();
-        crc.update(data);
-        if ((int) crc.getValue() != crc32c) {
+        if (crcOf(data) != crc32c) {
             throw RpcException.damaged("the chunk at " + position + " does not match its CRC");
         }
+    }
+
+    private static int crcOf(byte[] bytes) {
+        CRC32C crc = new CRC32C();
+        crc.update(bytes);
+        return (int) crc.getValue();
     }
 }

@@ -17,19 +17,22 @@ final class PieceStream implements AutoCloseable {
 
     private final BlockingClientCall<?, Piece> call;
     private final Duration stall;
+    private final long leastEnd;
     private long position;
     private boolean ended;
 
-    private PieceStream(BlockingClientCall<?, Piece> call, long position, Duration stall) {
+    private PieceStream(BlockingClientCall<?, Piece> call, long position, long leastEnd, Duration stall) {
         this.call = call;
         this.position = position;
+        this.leastEnd = leastEnd;
         this.stall = stall;
     }
 
-    /** Opens a stream whose first piece begins at a position. */
+    /** Opens a stream whose first piece begins at a position, and which must not end before {@code leastEnd}. */
     static <Q> PieceStream open(
-            Channel channel, CallOptions options, MethodDescriptor<Q, Piece> method, Q request, long position, Duration stall) {
-        return new PieceStream(ClientCalls.blockingV2ServerStreamingCall(channel, method, options, request), position, stall);
+            Channel channel, CallOptions options, MethodDescriptor<Q, Piece> method, Q request, long position, long leastEnd,
+            Duration stall) {
+        return new PieceStream(ClientCalls.blockingV2ServerStreamingCall(channel, method, options, request), position, leastEnd, stall);
     }
 
     /** The next piece, checked; null at the end. */
@@ -41,6 +44,9 @@ final class PieceStream implements AutoCloseable {
             Piece piece = call.read(stall.toNanos(), TimeUnit.NANOSECONDS);
             if (piece == null) {
                 ended = true;
+                if (position < leastEnd) {
+                    throw RpcException.damaged("the response ends at " + position + " instead of " + leastEnd);
+                }
                 return null;
             }
             piece.check(position);

@@ -7,7 +7,6 @@ import java.io.InputStream;
 import java.io.InterruptedIOException;
 import java.time.Duration;
 import java.util.Objects;
-import java.util.function.Consumer;
 
 /**
  * The bytes of a segment from a position on, fetched as they are read. Closing it before the end hands the transfer back.
@@ -16,21 +15,23 @@ import java.util.function.Consumer;
  * may call {@link #close} between reads.
  */
 final class SegmentInputStream extends InputStream {
-    /** Opens the transfer again. */
+    /** Makes the requests of one read. */
     @FunctionalInterface
     interface Source {
         /**
-         * Opens at a position and reads the first piece.
+         * Requests the bytes from a position on and reads the first piece.
          *
+         * @param end where the request should end, or {@link Transfer#ALL}.
          * @throws RpcException the final failure, after retries.
          */
-        Transfer open(long position) throws RpcException;
+        Transfer.Request request(long position, long end) throws RpcException;
     }
 
     private static final int MOST_RESUMES_WITHOUT_PROGRESS = 3;
 
     private final Source source;
-    private final Consumer<Transfer> unfinished;
+    private final KeptTransfers kept;
+    private final KeptTransfers.Range range;
     private final Operation operation;
     private Transfer transfer;
     private boolean isOwn;
@@ -38,29 +39,24 @@ final class SegmentInputStream extends InputStream {
     private boolean failed;
     private boolean closed;
 
-    private SegmentInputStream(Source source, Consumer<Transfer> unfinished, Operation operation, Transfer transfer, boolean isOwn) {
+    private SegmentInputStream(Source source, KeptTransfers kept, KeptTransfers.Range range, Operation operation) {
         this.source = source;
-        this.unfinished = unfinished;
+        this.kept = kept;
+        this.range = range;
         this.operation = operation;
-        this.transfer = transfer;
-        this.isOwn = isOwn;
     }
 
-    /**
-     * Opens eagerly, so that a missing segment is reported here.
-     *
-     * @param unfinished takes the transfer when this is closed before its end.
-     */
-    static SegmentInputStream open(Source source, Consumer<Transfer> unfinished, Operation operation, long position) throws RpcException {
-        Transfer opened = source.open(position);
-        operation.moved(opened.available());
-        return new SegmentInputStream(source, unfinished, operation, opened, true);
-    }
-
-    /** Continues a transfer left by an earlier reader. */
-    static SegmentInputStream goOn(Source source, Consumer<Transfer> unfinished, Operation operation, Transfer transfer) {
-        operation.continuing();
-        return new SegmentInputStream(source, unfinished, operation, transfer, false);
+    /** Continues a transfer left by an earlier reader, or else opens eagerly, so that a missing segment is reported here. */
+    static SegmentInputStream open(Source source, KeptTransfers kept, KeptTransfers.Range range, Operation operation, long position)
+            throws RpcException {
+        SegmentInputStream stream = new SegmentInputStream(source, kept, range, operation);
+        stream.transfer = kept.take(range, position);
+        if (stream.transfer == null) {
+            stream.begin(position);
+        } else {
+            operation.continuing();
+        }
+        return stream;
     }
 
     @Override
@@ -82,7 +78,7 @@ final class SegmentInputStream extends InputStream {
             return 0;
         }
         while (transfer.available() == 0 && !transfer.isAtEnd()) {
-            advance();
+            advance(length);
         }
         return transfer.isAtEnd() ? -1 : transfer.read(target, offset, length);
     }
@@ -99,15 +95,37 @@ final class SegmentInputStream extends InputStream {
             return;
         }
         closed = true;
-        if (failed) {
+        if (failed || transfer.isAtEnd()) {
             transfer.close();
         } else {
-            unfinished.accept(transfer);
+            kept.keep(range, transfer);
         }
         operation.close();
     }
 
-    private void advance() throws IOException {
+    private void begin(long position) throws RpcException {
+        transfer = new Transfer(source.request(position, Transfer.firstEnd(position)), position, kept.keptBytes());
+        isOwn = true;
+        operation.moved(transfer.available());
+    }
+
+    /** A stream to the end runs some MiB ahead of its reader, which pays only if it is kept until they are read. */
+    private void requestMore(int wantedBytes) throws IOException {
+        long position = transfer.position();
+        long end = transfer.isSequential() && kept.hasRoomForStreams() ? Transfer.ALL : transfer.nextEnd(wantedBytes);
+        try {
+            operation.moved(transfer.goOnWith(source.request(position, end)));
+            isOwn = true;
+        } catch (RpcException error) {
+            throw failed(new IOException("reading at position " + position + " failed: " + error.getMessage(), error));
+        }
+    }
+
+    private void advance(int wantedBytes) throws IOException {
+        if (transfer.needsRequest()) {
+            requestMore(wantedBytes);
+            return;
+        }
         try {
             operation.moved(transfer.advance());
             resumes = 0;
@@ -128,10 +146,8 @@ final class SegmentInputStream extends InputStream {
             throw failed(new IOException("reading at position " + position + " failed: " + failure.getMessage(), failure));
         }
         operation.retrying(failure.reason(), resumes, Duration.ZERO);
-        isOwn = true;
         try {
-            transfer = source.open(position);
-            operation.moved(transfer.available());
+            begin(position);
         } catch (RpcException error) {
             throw failed(new IOException("resuming the read at position " + position + " failed: " + error.getMessage(), error));
         }

@@ -79,12 +79,9 @@ public final class StorageClient implements AutoCloseable {
      * position.
      */
     public InputStream fetch(Operation operation, RemoteLogSegmentMetadata metadata, long start, Long endInclusive) throws RpcException {
-        var range = new KeptTransfers.Range(metadata.remoteLogSegmentId().id(), endInclusive);
-        SegmentInputStream.Source source = position -> open(operation, metadata, position, endInclusive);
-        Transfer left = kept.take(range, start);
-        return left != null
-                ? SegmentInputStream.goOn(source, transfer -> kept.keep(range, transfer), operation, left)
-                : SegmentInputStream.open(source, transfer -> kept.keep(range, transfer), operation, start);
+        var range = new KeptTransfers.Range(metadata.topicIdPartition(), metadata.remoteLogSegmentId().id(), endInclusive);
+        SegmentInputStream.Source source = (position, end) -> request(operation, metadata, position, end, endInclusive);
+        return SegmentInputStream.open(source, kept, range, operation, start);
     }
 
     /** Registers the metrics of kept streams and TLS reloads. */
@@ -100,7 +97,7 @@ public final class StorageClient implements AutoCloseable {
                 .setMetadata(Segments.toProto(metadata)).setIndexType(Segments.toProto(type)).build();
         return caller.call(operation, affinity(metadata), fetchDeadline, (channel, options) -> {
             ByteArrayOutputStream all = new ByteArrayOutputStream();
-            try (var stream = PieceStream.open(channel, options, FETCH_INDEX, request, 0, stall)) {
+            try (var stream = PieceStream.open(channel, options, FETCH_INDEX, request, 0, 0, stall)) {
                 for (Piece piece = stream.next(); piece != null; piece = stream.next()) {
                     all.writeBytes(piece.data());
                     operation.moved(piece.data().length);
@@ -143,20 +140,26 @@ public final class StorageClient implements AutoCloseable {
         endpoints.close();
     }
 
-    private Transfer open(Operation operation, RemoteLogSegmentMetadata metadata, long position, Long endInclusive) throws RpcException {
+    /** A read that names its end is one request. Any other stops at {@code wantedEnd}, unless the segment ends first. */
+    private Transfer.Request request(Operation operation, RemoteLogSegmentMetadata metadata, long position, long wantedEnd, Long endInclusive)
+            throws RpcException {
         FetchLogSegmentRequest.Builder request = FetchLogSegmentRequest.newBuilder()
                 .setMetadata(Segments.toProto(metadata)).setStartPosition(position);
-        if (endInclusive != null) {
+        boolean isPart = endInclusive == null && wantedEnd < metadata.segmentSizeInBytes();
+        if (isPart) {
+            request.setEndPosition(wantedEnd - 1).setMayContinue(true);
+        } else if (endInclusive != null) {
             request.setEndPosition(endInclusive);
         }
         long endsNanos = System.nanoTime() + fetchDeadline.toNanos();
         return caller.call(operation, affinity(metadata), fetchDeadline, (channel, options) -> {
-            PieceStream stream = PieceStream.open(channel, options, FETCH_LOG_SEGMENT, request.build(), position, stall);
+            PieceStream stream = PieceStream.open(
+                    channel, options, FETCH_LOG_SEGMENT, request.build(), position, isPart ? wantedEnd : position, stall);
             boolean opened = false;
             try {
-                Transfer transfer = new Transfer(stream, stream.next(), position, endsNanos, kept.keptBytes());
+                var begun = new Transfer.Request(stream, stream.next(), isPart ? wantedEnd : Transfer.ALL, endsNanos);
                 opened = true;
-                return transfer;
+                return begun;
             } finally {
                 if (!opened) {
                     stream.close();

@@ -119,7 +119,7 @@ class KeptTransfersTest {
     }
 
     @Test
-    void theStreamThatWaitedLongestMakesRoom() throws Exception {
+    void keptStreamsStayWithinTheirMemory() throws Exception {
         configure(Map.of("aquifer.fetch.keep.ms", LONG_MS, "aquifer.fetch.keep.bytes", String.valueOf(5 * 1024 * 1024)));
         for (int segments = 0; segments < 5; segments++) {
             try (InputStream stream = manager.fetchLogSegment(BuiltSegment.of(folder, 10).metadata(), 0)) {

@@ -48,6 +48,8 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     public final Queue<StatusRuntimeException> failures = new ConcurrentLinkedQueue<>();
     /** First positions of fetches. */
     public final List<Long> fetchedFrom = new CopyOnWriteArrayList<>();
+    /** The requests of fetches. */
+    public final List<FetchLogSegmentRequest> fetches = new CopyOnWriteArrayList<>();
     /** Counted down when a caller cancelled. */
     public final CountDownLatch cancelled = new CountDownLatch(1);
     /** Counted down when a call has arrived. */
@@ -158,12 +160,14 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     @Override
     public void fetchLogSegment(FetchLogSegmentRequest request, StreamObserver<FetchLogSegmentResponse> observer) {
         fetchedFrom.add(request.getStartPosition());
+        fetches.add(request);
         noteCancel(observer);
         StatusRuntimeException failure = failures.poll();
         if (failure != null) {
             observer.onError(failure);
         } else if (!silent) {
-            Sender sender = new Sender((ServerCallStreamObserver<FetchLogSegmentResponse>) observer, (int) request.getStartPosition());
+            int end = (int) (request.hasEndPosition() ? Math.min(log.length, request.getEndPosition() + 1) : log.length);
+            Sender sender = new Sender((ServerCallStreamObserver<FetchLogSegmentResponse>) observer, (int) request.getStartPosition(), end);
             sender.observer.setOnReadyHandler(sender::send);
         }
     }
@@ -181,18 +185,20 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     /** Sends as much as the reader takes. */
     private final class Sender {
         private final ServerCallStreamObserver<FetchLogSegmentResponse> observer;
+        private final int end;
         private int position;
         private int sent;
         private boolean done;
 
-        Sender(ServerCallStreamObserver<FetchLogSegmentResponse> observer, int position) {
+        Sender(ServerCallStreamObserver<FetchLogSegmentResponse> observer, int position, int end) {
             this.observer = observer;
             this.position = position;
+            this.end = end;
         }
 
         synchronized void send() {
             while (!done && observer.isReady()) {
-                if (position >= log.length) {
+                if (position >= end) {
                     done = true;
                     observer.onCompleted();
                 } else if (breakAfterPieces > 0 && sent == breakAfterPieces) {
@@ -200,7 +206,7 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
                     breakAfterPieces = 0;
                     observer.onError(breaking != null ? breaking : error(Code.UNAVAILABLE, "NOT_READY", null));
                 } else {
-                    byte[] data = Arrays.copyOfRange(log, position, Math.min(log.length, position + PIECE_BYTES));
+                    byte[] data = Arrays.copyOfRange(log, position, Math.min(end, position + PIECE_BYTES));
                     CRC32C crc = new CRC32C();
                     crc.update(data);
                     observer.onNext(FetchLogSegmentResponse.newBuilder().setPosition(position).setData(ByteString.copyFrom(data))
