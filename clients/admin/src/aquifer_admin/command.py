@@ -13,9 +13,9 @@ import typer
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.bounds import MAX_SECONDS
 from aquifer_admin.connection import ConnectionOptions, Role, Session
 from aquifer_admin.render import Report, emit
+from aquifer_admin.units import seconds
 
 P = ParamSpec("P")
 
@@ -72,10 +72,9 @@ _SHARED: dict[str, tuple[Any, Any]] = {
             typer.Option(
                 "--timeout",
                 envvar="AQUIFER_ADMIN_TIMEOUT",
-                min=0.1,
-                max=MAX_SECONDS,
-                metavar="SECONDS",
-                help="Deadline of each call.",
+                parser=seconds,
+                metavar="DURATION",
+                help="Deadline of each call, such as 30s or 2m; a number is seconds.",
                 rich_help_panel=_PANEL,
             ),
         ],

@@ -8,7 +8,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 
 from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32, MAX_SECONDS
+from aquifer_admin.bounds import MAX_INT32
 from aquifer_admin.cluster import find_partition
 from aquifer_admin.command import command
 from aquifer_admin.commands import pauses
@@ -16,6 +16,7 @@ from aquifer_admin.connection import Session
 from aquifer_admin.managed import find_manager, read_partitions
 from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
+from aquifer_admin.units import seconds
 
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
 
@@ -134,7 +135,9 @@ async def run_task(
     ] = False,
     run_timeout: Annotated[
         float,
-        typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="Time limit of the run."),
+        typer.Option(
+            parser=seconds, metavar="DURATION", help="Time limit of the run, such as 30m."
+        ),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Run a task of a partition now and wait for it."""

@@ -12,7 +12,7 @@ from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32, MAX_SECONDS
+from aquifer_admin.bounds import MAX_INT32
 from aquifer_admin.cluster import find_topic, partitions_of
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
@@ -21,6 +21,7 @@ from aquifer_admin.in_turn import in_turn
 from aquifer_admin.managed import managers_of
 from aquifer_admin.render import Column, Report, as_bytes, stacked, table
 from aquifer_admin.segment_lookup import deleted_partition
+from aquifer_admin.units import seconds
 from aquifer_admin.wal_files import scrub_wal
 
 _FINDING = (
@@ -89,7 +90,9 @@ async def scrub(
     ] = None,
     run_timeout: Annotated[
         float,
-        typer.Option(min=1, max=MAX_SECONDS, metavar="SECONDS", help="Time limit per partition."),
+        typer.Option(
+            parser=seconds, metavar="DURATION", help="Time limit per partition, such as 30m."
+        ),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Find missing, extra and corrupt segments, and damaged WAL files. Read-only without --heal. Exits with 1 if problems remain."""

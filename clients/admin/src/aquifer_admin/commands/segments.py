@@ -29,6 +29,7 @@ from aquifer_admin.segment_lookup import (
     unknown_segment,
 )
 from aquifer_admin.topic_lookup import TopicIdOption, locate_partitions
+from aquifer_admin.units import size_up_to
 from aquifer_admin.verification import verify_segments
 from aquifer_admin.warming import warm_segments
 
@@ -100,7 +101,10 @@ async def list_segments(
     at_ms: Annotated[
         int | None,
         typer.Option(
-            "--at", metavar="TIME", parser=moment_ms, help="Show the segments as of this time."
+            "--at",
+            metavar="TIME",
+            parser=moment_ms,
+            help="Show the segments as of a time, such as 2027-03-01T12:00Z, or 2h for two hours ago.",
         ),
     ] = None,
 ) -> Report:
@@ -227,11 +231,18 @@ async def warm(
     topic: TopicOption = None,
     partition: PartitionOption = None,
     start_position: Annotated[
-        int, typer.Option(min=0, max=MAX_INT32, help="First position in the `.log` file.")
+        int,
+        typer.Option(
+            parser=size_up_to(MAX_INT32), metavar="SIZE", help="First position in the `.log` file."
+        ),
     ] = 0,
     end_position: Annotated[
         int | None,
-        typer.Option(min=0, max=MAX_INT32, help="Last position; default: the end of the file."),
+        typer.Option(
+            parser=size_up_to(MAX_INT32),
+            metavar="SIZE",
+            help="Last position; default: the end of the file.",
+        ),
     ] = None,
 ) -> Report:
     """Preload segments into the storage service's caches, as space allows."""

@@ -29,6 +29,7 @@ from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.render import Column, Report, as_bytes, as_configs, details, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
+from aquifer_admin.units import topic_config_value
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 
@@ -137,7 +138,11 @@ async def create(
     ] = -1,
     config: Annotated[
         list[str] | None,
-        typer.Option("--config", metavar="KEY=VALUE", help="Topic setting; repeatable."),
+        typer.Option(
+            "--config",
+            metavar="KEY=VALUE",
+            help="Topic setting, such as retention.ms=7d; repeatable.",
+        ),
     ] = None,
     tiered: Annotated[
         bool, typer.Option("--tiered", help=f"Short for --config {REMOTE_STORAGE_ENABLE}=true.")
@@ -214,7 +219,10 @@ async def alter(
     *,
     topic_id: TopicIdOption = None,
     assign: Annotated[
-        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Change a setting.")
+        list[str] | None,
+        typer.Option(
+            "--set", metavar="KEY=VALUE", help="Change a setting, such as retention.bytes=10GiB."
+        ),
     ] = None,
     unset: Annotated[
         list[str] | None,
@@ -334,7 +342,7 @@ def _pair(option: str, text: str) -> tuple[str, str]:
     key, found, value = text.partition("=")
     if not (found and key.strip()):
         raise typer.BadParameter(f"{option} {text!r} has no value; use {option} KEY=VALUE")
-    return key.strip(), value
+    return key.strip(), topic_config_value(key.strip(), value)
 
 
 def _confirm(question: str) -> None:
