@@ -1,5 +1,6 @@
 """Tables, JSON and number formatting."""
 
+import io
 import json
 from typing import Any
 
@@ -18,6 +19,9 @@ from aquifer_admin.render import (
     stacked,
     table,
 )
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from rich.console import Console
 
 _COLUMNS = (
     Column(key="topic", header="TOPIC"),
@@ -130,28 +134,58 @@ def test_report_renders_as_one_json_document(capsys: pytest.CaptureFixture[str])
     assert json.loads(capsys.readouterr().out) == document
 
 
-def test_piped_output_is_not_wrapped(capsys: pytest.CaptureFixture[str]) -> None:
-    rows = [{"topic": "t" * 150, "size_bytes": 1}]
-    emit(Report(document={}, body=table("Topics", _COLUMNS, rows)), as_json=False)
-    assert "t" * 150 in capsys.readouterr().out
+def shown(capsys: pytest.CaptureFixture[str], columns, *rows) -> list[str]:
+    documents = [dict(zip((each.key for each in columns), row, strict=True)) for row in rows]
+    emit(Report(document={}, body=table("Topics", columns, documents)), as_json=False)
+    lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()[1:]]
+    assert max(map(len, lines)) <= 120
+    return lines
 
 
-def test_only_columns_for_long_texts_are_wrapped(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_is_wrapped_in_its_column(capsys: pytest.CaptureFixture[str]) -> None:
     columns = (*_COLUMNS, Column(key="error", header="ERROR", wraps=True))
-    rows = [{"topic": "t" * 150, "size_bytes": 1, "error": "why " * 100}]
-    emit(Report(document={}, body=table("Topics", columns, rows)), as_json=False)
-    lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()]
-    assert lines[2].startswith("t" * 150 + "   1 B  why why")
-    assert lines[3].startswith(" " * 150)
-    assert all(len(line) <= 240 for line in lines)
+    _, first, second = shown(capsys, columns, ("orders", 1, "why " * 40))
+    assert first == "orders   1 B  " + " ".join(["why"] * 26)
+    assert second == " " * 14 + " ".join(["why"] * 14)
 
 
-def test_unwrappable_columns_widen_the_table(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    rows = [{"topic": "t" * 300, "size_bytes": 1}]
-    emit(Report(document={}, body=table("Topics", _COLUMNS, rows)), as_json=False)
-    assert "t" * 300 + "   1 B" in capsys.readouterr().out
+def test_headings_are_split_before_a_column_moves(capsys: pytest.CaptureFixture[str]) -> None:
+    columns = [Column(key=str(each), header="REMOTE BYTES") for each in range(10)]
+    upper, lower, row = shown(capsys, columns, range(10))
+    assert (upper.split(), lower.split()) == (["REMOTE"] * 10, ["BYTES"] * 10)
+    assert row.split() == list("0123456789")
+
+
+def test_columns_that_do_not_fit_go_below_their_row(capsys: pytest.CaptureFixture[str]) -> None:
+    columns = [Column(key=each, header=each.upper()) for each in "abcd"]
+    values = [each * 35 for each in "abcd"]
+    assert shown(capsys, columns, values, ["x", "y", "z", None])[1:] == [
+        "  ".join(values[:3]),
+        f"    D: {values[3]}",
+        f"{'x':37}{'y':37}z",
+    ]
+
+
+def test_one_long_name_does_not_disturb_other_rows(capsys: pytest.CaptureFixture[str]) -> None:
+    lines = shown(capsys, _COLUMNS, ("t" * 118, 1), ("t" * 249, 2), ("orders", 3))
+    assert lines[1:3] == ["t" * 118, "         1 B"]
+    assert "".join(lines[3:6]) == "t" * 249
+    assert lines[6:] == ["         2 B", "orders   3 B"]
+
+
+@given(
+    widths=st.lists(st.tuples(st.integers(1, 150), st.booleans()), min_size=1, max_size=12),
+    width=st.integers(20, 160),
+)
+@settings(max_examples=40, deadline=None, derandomize=True)
+def test_a_table_fits_any_width_and_loses_nothing(widths, width) -> None:
+    columns = [Column(key=str(n), header="A B", wraps=each[1]) for n, each in enumerate(widths)]
+    row = {str(n): "x" * each[0] for n, each in enumerate(widths)}
+    console = Console(file=io.StringIO(), width=width)
+    console.print(table("T", columns, [row]), crop=False)
+    text = console.file.getvalue()
+    assert max(len(line) for line in text.splitlines()) <= width
+    assert text.count("x") == sum(each[0] for each in widths)
 
 
 def test_progress_is_silent_when_standard_error_is_not_a_terminal(

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from typing import Any, Literal
 
 from aquifer_core.bounds.stored import CONFIG_COUNT, CONFIG_SIZE
+from aquifer_core.text.amounts import as_bytes as as_bytes  # noqa: PLC0414
+from aquifer_core.text.amounts import as_duration as as_duration  # noqa: PLC0414
 from aquifer_core.text.escaping import escaped, one_line
-from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
-from rich.measure import Measurement
 from rich.progress import (
     BarColumn,
     DownloadColumn,
@@ -28,12 +28,9 @@ from rich.text import Text
 
 from aquifer_admin.console import EscapingConsole
 from aquifer_admin.documents import Document
+from aquifer_admin.layout import Cell, FittedTable, Heading
 
-# Do not wrap piped output.
-_WIDTH_WITHOUT_TERMINAL = 240
-_WIDTH_UNBOUNDED = 100_000
-
-_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
+_WIDTH_WITHOUT_TERMINAL = 120
 
 
 class OutputError(Exception):
@@ -75,30 +72,16 @@ def as_configs(configs: dict[str, str]) -> str:
     return f"{as_text(shown)} (abridged from {len(configs):,} settings; --json has all)"
 
 
-def as_bytes(value: int | None) -> str:
-    """`12.3 MiB`."""
+def as_count(value: int | None) -> str:
+    """`1,234,567`."""
+    return "-" if value is None else f"{value:,}"
+
+
+def as_money(value: float | None) -> str:
+    """`1,234.50`; `<0.01` for an amount that would look like none."""
     if value is None:
         return "-"
-    amount, unit = float(value), 0
-    while abs(amount) >= 1024 and unit < len(_UNITS) - 1:
-        amount, unit = amount / 1024, unit + 1
-    return f"{amount:.0f} B" if unit == 0 else f"{amount:.1f} {_UNITS[unit]}"
-
-
-def as_duration(value_ms: int | None) -> str:
-    """`850ms`, `12.5s`, `3m20s`, `5h10m`, `2d3h`."""
-    if value_ms is None:
-        return "-"
-    if value_ms < 1000:
-        return f"{value_ms}ms"
-    seconds = value_ms / 1000
-    if seconds < 60:
-        return f"{seconds:.1f}s"
-    whole = int(seconds)
-    for size, name, below, below_name in ((86400, "d", 3600, "h"), (3600, "h", 60, "m")):
-        if whole >= size:
-            return f"{whole // size}{name}{whole % size // below}{below_name}"
-    return f"{whole // 60}m{whole % 60}s"
+    return "<0.01" if 0 < value < 0.005 else f"{value:,.2f}"
 
 
 def as_time(value_ms: int | None) -> str:
@@ -118,7 +101,7 @@ class Column:
 
     Attributes:
         show: returns the text of a value, or a list of its lines.
-        wraps: wraps long text; other columns never wrap, even in a narrow terminal.
+        wraps: wraps long text. Other columns move below their row if the table is too wide, the last one first.
         bad: values to be marked.
     """
 
@@ -133,32 +116,19 @@ class Column:
 def table(
     title: str, columns: Sequence[Column], rows: Sequence[Document], *, caption: str | None = None
 ) -> RenderableType:
-    """One line per row, or `none` if there are no rows."""
+    """One line per row where the width allows, or `none` if there are no rows."""
     if not rows:
         return Text(escaped(f"{title}: none"))
-    made = Table(
-        title=Text(escaped(title), style="table.title"),
-        title_justify="left",
-        caption=None if caption is None else Text(escaped(caption), style="table.caption"),
-        caption_justify="left",
-        header_style="bold",
-        box=None,
-        pad_edge=False,
-    )
+    headings = [
+        Heading(text=escaped(each.header), is_right=each.justify == "right", wraps=each.wraps)
+        for each in columns
+    ]
     cells = [[_cell(column, row[column.key]) for column in columns] for row in rows]
-    for number, column in enumerate(columns):
-        widest = max(cell_len(escaped(column.header)), *(row[number].cell_len for row in cells))
-        made.add_column(
-            column.header,
-            justify=column.justify,
-            overflow="fold",
-            # A fixed width avoids measuring every cell, which takes half the time for a long table.
-            width=None if column.wraps else widest,
-            no_wrap=not column.wraps,
-        )
-    for row in cells:
-        made.add_row(*row)
-    return made
+    return Group(
+        Text(escaped(title), style="table.title"),
+        FittedTable(headings, cells),
+        *([] if caption is None else [Text(escaped(caption), style="table.caption")]),
+    )
 
 
 def details(title: str, columns: Sequence[Column], document: Document) -> RenderableType:
@@ -173,8 +143,14 @@ def details(title: str, columns: Sequence[Column], document: Document) -> Render
     made.add_column(style="bold")
     made.add_column(overflow="fold")
     for column in columns:
-        made.add_row(column.header, _cell(column, document[column.key]))
+        lines, is_bad = _cell(column, document[column.key])
+        made.add_row(column.header, Text("\n".join(lines), style="bold red" if is_bad else ""))
     return made
+
+
+def sentences(texts: Sequence[str]) -> RenderableType:
+    """Each text on lines of its own."""
+    return Group(*(Text(escaped(each)) for each in texts))
 
 
 def stacked(*parts: RenderableType) -> RenderableType:
@@ -212,11 +188,7 @@ def _write(report: Report, *, as_json: bool) -> None:
     if as_json:
         print(json.dumps(report.document, indent=2))
         return
-    console = _console(stderr=False)
-    unbounded = console.options.update(max_width=_WIDTH_UNBOUNDED)
-    needed = Measurement.get(console, unbounded, report.body).minimum
-    console.width = max(console.width, needed)
-    console.print(report.body)
+    _console(stderr=False).print(report.body)
 
 
 def progress_by_bytes() -> AbstractContextManager[Progress]:
@@ -243,10 +215,10 @@ def _progress(*amounts: ProgressColumn) -> Iterator[Progress]:
         yield progress
 
 
-def _cell(column: Column, value: Any) -> Text:
+def _cell(column: Column, value: Any) -> Cell:
     shown = column.show(value)
-    text = escaped(shown) if isinstance(shown, str) else "\n".join(map(escaped, shown))
-    return Text(text, style="bold red" if column.bad(value) else "")
+    lines = [shown] if isinstance(shown, str) else shown
+    return Cell([escaped(each) for each in lines], column.bad(value))
 
 
 def _console(*, stderr: bool) -> Console:

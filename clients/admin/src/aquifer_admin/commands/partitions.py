@@ -44,6 +44,11 @@ _PARTITION = (
     _NEXT_RUN,
     Column(key="last_error_reason", header="LAST ERROR", bad=bool),
 )
+_LISTED = tuple(
+    each
+    for each in _PARTITION
+    if each.key not in ("leader_epoch", "last_stable_offset", "next_run_in_ms")
+)
 _DESCRIBED = (
     *_PARTITION,
     Column(key="last_error", header="ERROR TEXT", wraps=True),
@@ -99,7 +104,7 @@ async def list_partitions(
     rows = await read_partitions(session, topic or "")
     return Report(
         document={"partitions": rows},
-        body=table("Partitions", _PARTITION, rows),
+        body=table("Partitions", _LISTED, rows),
     )
 
 

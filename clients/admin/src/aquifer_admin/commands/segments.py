@@ -50,13 +50,13 @@ _SEGMENT = (
     Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
     Column(key="state", header="STATE"),
     Column(key="max_timestamp_ms", header="NEWEST RECORD", show=as_time),
-    Column(key="broker_id", header="BROKER", justify="right"),
-    _EPOCHS,
 )
 _DESCRIBED = (
     Column(key="topic", header="TOPIC"),
     Column(key="topic_id", header="TOPIC ID"),
     *_SEGMENT,
+    Column(key="broker_id", header="BROKER"),
+    _EPOCHS,
     Column(key="event_timestamp_ms", header="CHANGED", show=as_time),
     Column(key="txn_index_empty", header="NO ABORTED TRANSACTION"),
 )

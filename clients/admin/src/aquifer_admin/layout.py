@@ -1,0 +1,144 @@
+"""Fits a table into a width. It prefers one line per row, and breaks a value only if no line can hold it."""
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+from rich.cells import cell_len
+from rich.console import Console, ConsoleOptions, RenderResult
+from rich.padding import Padding
+from rich.segment import Segment
+from rich.style import Style
+from rich.text import Text
+
+_GAP: Final = "  "
+_INDENT: Final = 4
+_NARROWEST_TEXT: Final = 36
+"""Text that would be wrapped more narrowly goes below its row."""
+_WIDEST_NAME: Final = 40
+"""In a table that is too wide, a longer value does not set the width of its column."""
+_HEADER: Final = Style(bold=True)
+_BAD: Final = Style(bold=True, color="red")
+
+
+class Cell(NamedTuple):
+    """The printable lines of a value."""
+
+    lines: Sequence[str]
+    is_bad: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Heading:
+    """A column. Only one that `wraps` is made narrower than its values."""
+
+    text: str
+    is_right: bool = False
+    wraps: bool = False
+
+
+class FittedTable:
+    """A Rich renderable. If the table is too wide it wraps text, then headings, then moves columns below their rows."""
+
+    def __init__(self, headings: Sequence[Heading], rows: Sequence[Sequence[Cell]]) -> None:
+        self._headings = headings
+        self._rows = rows
+        self._widest = [
+            max((cell_len(line) for row in rows for line in row[number].lines), default=0)
+            for number in range(len(headings))
+        ]
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        widths = self._plan(options.max_width)
+        below = [each for each in range(len(self._headings)) if each not in widths]
+        titles = {each: textwrap.wrap(self._headings[each].text, widths[each]) for each in widths}
+        height = max(map(len, titles.values()))
+        padded = {each: Cell([""] * (height - len(text)) + text) for each, text in titles.items()}
+        yield from self._lines(padded, widths, _HEADER)
+        for row in self._rows:
+            cells = {each: row[each] for each in widths}
+            if any(cell_len(line) > widths[0] for line in row[0].lines):
+                yield Text("\n".join(row[0].lines), _BAD if row[0].is_bad else "", overflow="fold")
+                cells[0] = Cell([])
+            for each, cell in cells.items():
+                if self._headings[each].wraps and self._widest[each] > widths[each]:
+                    cells[each] = _wrapped(console, cell, widths[each])
+            yield from self._lines(cells, widths)
+            if rest := [self._labelled(each, row[each]) for each in below if _has_value(row[each])]:
+                text = Text(_GAP, overflow="fold").join(rest)
+                yield Padding(text, (0, 0, 0, _INDENT), expand=False)
+
+    def _plan(self, width: int) -> dict[int, int]:
+        """The columns that stay in the row, with their widths."""
+        kept = list(range(len(self._headings)))
+        widest = list(self._widest)
+        while True:
+            for split_headings in (False, True):
+                if widths := self._fit(kept, widest, width, split_headings=split_headings):
+                    return widths
+            if widest[0] > _WIDEST_NAME:
+                names = (cell_len(line) for row in self._rows for line in row[0].lines)
+                widest[0] = max((each for each in names if each <= _WIDEST_NAME), default=0)
+            elif len(kept) == 1:
+                return {0: max(1, width)}
+            else:
+                kept.remove(max(kept[1:], key=self._urge_to_move))
+
+    def _urge_to_move(self, number: int) -> tuple[bool, int]:
+        """Long text goes first, then columns from the right."""
+        most = _NARROWEST_TEXT if self._headings[number].wraps else _WIDEST_NAME
+        return self._widest[number] > most, number
+
+    def _fit(
+        self, kept: Sequence[int], widest: Sequence[int], width: int, *, split_headings: bool
+    ) -> dict[int, int] | None:
+        widths, wanted = {}, {}
+        for each in kept:
+            heading = self._headings[each]
+            words = heading.text.split() if split_headings else [heading.text]
+            least = max([1, *map(cell_len, words)])
+            widths[each] = wanted[each] = max(least, widest[each])
+            if heading.wraps and each:
+                widths[each] = max(least, min(widest[each], _NARROWEST_TEXT))
+        spare = width - sum(widths.values()) - len(_GAP) * (len(kept) - 1)
+        if spare < 0:
+            return None
+        short = sorted(
+            (each for each in kept if wanted[each] > widths[each]), key=lambda each: wanted[each]
+        )
+        for done, each in enumerate(short):
+            added = min(wanted[each] - widths[each], spare // (len(short) - done))
+            widths[each] += added
+            spare -= added
+        return widths
+
+    def _lines(
+        self, cells: dict[int, Cell], widths: dict[int, int], style: Style | None = None
+    ) -> Iterator[Segment]:
+        for texts in zip_longest(*(cell.lines for cell in cells.values()), fillvalue=""):
+            pending = ""
+            for (each, cell), text in zip(cells.items(), texts, strict=True):
+                padding = " " * (widths[each] - cell_len(text))
+                before, after = (padding, "") if self._headings[each].is_right else ("", padding)
+                pending += before
+                if text:
+                    yield Segment(pending)
+                    yield Segment(text, _BAD if cell.is_bad else style)
+                    pending = ""
+                pending += after + _GAP
+            yield Segment.line()
+
+    def _labelled(self, number: int, cell: Cell) -> Text:
+        label = (f"{self._headings[number].text}: ", _HEADER)
+        return Text.assemble(label, ("\n".join(cell.lines), _BAD if cell.is_bad else ""))
+
+
+def _wrapped(console: Console, cell: Cell, width: int) -> Cell:
+    lines = Text("\n".join(cell.lines)).wrap(console, width, overflow="fold")
+    return Cell([each.plain.rstrip() for each in lines], cell.is_bad)
+
+
+def _has_value(cell: Cell) -> bool:
+    return any(each not in ("", "-") for each in cell.lines)

@@ -1,0 +1,31 @@
+"""Sizes and durations as people read them."""
+
+from typing import Final
+
+_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
+
+
+def as_bytes(value: int | None) -> str:
+    """`12.3 MiB`."""
+    if value is None:
+        return "-"
+    amount, unit = float(value), 0
+    while abs(amount) >= 1024 and unit < len(_UNITS) - 1:
+        amount, unit = amount / 1024, unit + 1
+    return f"{amount:.0f} B" if unit == 0 else f"{amount:.1f} {_UNITS[unit]}"
+
+
+def as_duration(value_ms: int | None) -> str:
+    """`850ms`, `12.5s`, `3m20s`, `5h10m`, `2d3h`."""
+    if value_ms is None:
+        return "-"
+    if value_ms < 1000:
+        return f"{value_ms}ms"
+    seconds = value_ms / 1000
+    if seconds < 60:
+        return f"{seconds:.1f}s"
+    whole = int(seconds)
+    for size, name, below, below_name in ((86400, "d", 3600, "h"), (3600, "h", 60, "m")):
+        if whole >= size:
+            return f"{whole // size}{name}{whole % size // below}{below_name}"
+    return f"{whole // 60}m{whole % 60}s"
