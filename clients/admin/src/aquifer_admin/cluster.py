@@ -41,14 +41,20 @@ async def read_snapshot(peer: Peer) -> cluster_pb2.ClusterSnapshot:
     raise peer.located(UnavailableError("the watch ended before the snapshot"))
 
 
-async def find_topic(peer: Peer, name: str, topic_id: str | None = None) -> cluster_pb2.Topic:
+async def find_topic(
+    peer: Peer,
+    name: str,
+    topic_id: str | None = None,
+    *,
+    snapshot: cluster_pb2.ClusterSnapshot | None = None,
+) -> cluster_pb2.Topic:
     """A topic of the broker nodes' cluster.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
         InvalidRequestError: `topic_id` is not its id, or is missing although another cluster uses the name too.
     """
-    topic = topic_in(await read_snapshot(peer), name)
+    topic = topic_in(snapshot or await read_snapshot(peer), name)
     if topic_id is None:
         remote = await read_remote_partitions(peer, name)
         others = {each.partition.topic_id for each in remote if each.has_segments} - {

@@ -6,26 +6,19 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated
 
 import typer
-from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.declared import implied_of
-from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE
-from aquifer_core.errors import AquiferError, PreconditionError
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
+from aquifer_core.errors import AquiferError
 from aquifer_core.text.escaping import escaped
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32, MAX_REPLICAS
-from aquifer_admin.cluster import (
-    find_topic,
-    needs_postgresql,
-    partitions_of,
-    read_segments_of_all,
-    read_snapshot,
-    require_unambiguous,
-)
+from aquifer_admin.cluster import find_topic, read_snapshot, require_unambiguous
 from aquifer_admin.command import command
 from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
 from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.render import Column, Report, as_bytes, as_configs, details, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
@@ -36,6 +29,7 @@ app = typer.Typer(help="List, describe, create, change and delete topics.", no_a
 _SIZES = (
     Column(key="remote_segments", header="REMOTE SEGMENTS", justify="right"),
     Column(key="remote_bytes", header="REMOTE BYTES", show=as_bytes, justify="right"),
+    Column(key="wal_bytes", header="WAL BYTES", show=as_bytes, justify="right"),
 )
 _TOPIC = (
     Column(key="topic", header="TOPIC"),
@@ -44,7 +38,6 @@ _TOPIC = (
     Column(key="replication_factor", header="REPLICAS", justify="right"),
     Column(key="leaderless_partitions", header="LEADERLESS", justify="right", bad=bool),
     Column(key="tiered", header="TIERED"),
-    *_SIZES,
 )
 _PARTITION = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -52,7 +45,6 @@ _PARTITION = (
     Column(key="leader_epoch", header="EPOCH", justify="right"),
     Column(key="replicas", header="REPLICAS"),
     Column(key="isr", header="ISR"),
-    *_SIZES,
 )
 _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
@@ -73,56 +65,57 @@ CheckOnly = Annotated[
 async def list_topics(
     session: Session,
     sizes: Annotated[
-        bool, typer.Option("--sizes", help="Count remote segments and bytes; reads every listing.")
+        bool, typer.Option("--sizes", help="Count the bytes in remote segments and WAL files.")
     ] = False,
 ) -> Report:
     """List all topics."""
-    peer = session.peer(Role.METADATA)
-    topics = sorted((await read_snapshot(peer)).topics, key=lambda each: each.name)
+    snapshot = await read_snapshot(session.peer(Role.METADATA))
+    topics = sorted(snapshot.topics, key=lambda each: each.name)
     rows = [documents.topic(each) for each in topics]
+    shown = [*_TOPIC, *[_DISKLESS] * any(_DISKLESS.key in row for row in rows)]
+    notices: Sequence[str] = ()
     if sizes:
+        extents = await _read_sizes(session, snapshot, None)
+        by_id = {each.topic_id: each for each in extents.topics}
         for topic, row in zip(topics, rows, strict=True):
-            listings = await read_segments_of_all(peer, partitions_of(topic))
-            _set_sizes(row, [segment for listing in listings for segment in listing])
-    shown: Sequence[Column] = _TOPIC if sizes else _TOPIC[: -len(_SIZES)]
-    if any(_DISKLESS.key in row for row in rows):
-        shown = (*shown, _DISKLESS)
-    body = table("Topics", shown, [{_DISKLESS.key: None, **row} for row in rows])
-    return Report(document={"topics": rows}, body=body)
+            row.update(_topic_sizes(topic, by_id[topic.topic_id]))
+        # The id makes way, so that a row stays on one line.
+        shown = [each for each in shown if each.key != "topic_id"]
+        shown += [each for each in _SIZES if any(each.key in row for row in rows)]
+        notices = extents.notices
+    blank = dict.fromkeys(each.key for each in shown)
+    body = table("Topics", shown, [blank | row for row in rows], caption=" ".join(notices) or None)
+    return Report(document={"topics": rows} | _notices(notices), body=body)
 
 
 @command(app, "describe")
 async def describe(
     session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
 ) -> Report:
-    """Show a topic's settings, leaders and remote data."""
+    """Show a topic's settings, leaders, remote data and records in WAL files."""
     peer = session.peer(Role.METADATA)
-    found = await find_topic(peer, topic, topic_id)
-    row = documents.topic(found)
-    columns = [each for each in (*_TOPIC, _DISKLESS, _CONFIGS) if each.key in row]
+    snapshot = await read_snapshot(peer)
+    found = await find_topic(peer, topic, topic_id, snapshot=snapshot)
+    extents = await _read_sizes(session, snapshot, topic)
+    measured = next(each for each in extents.topics if each.topic_id == found.topic_id)
+    row = documents.topic(found) | _topic_sizes(found, measured)
+    columns = [each for each in (*_TOPIC, _DISKLESS, *_SIZES, _CONFIGS) if each.key in row]
     if implied := implied_of(found.configs):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
     ordered = sorted(found.partitions, key=lambda each: each.partition)
-    partitions = [documents.topic_partition(each) for each in ordered]
-    caption = None
-    try:
-        listings = await read_segments_of_all(peer, partitions_of(found))
-    except PreconditionError as error:
-        if not needs_postgresql(error):
-            raise
-        caption = "Remote sizes need segment metadata in PostgreSQL."
-        for each in (row, *partitions):
-            each["remote_segments"] = each["remote_bytes"] = None
-    else:
-        for partition, listing in zip(partitions, listings, strict=True):
-            _set_sizes(partition, listing)
-        _set_sizes(row, [segment for listing in listings for segment in listing])
+    sizes = [each for each in _SIZES if each.key in row]
+    partitions = [
+        documents.topic_partition(each) | _partition_sizes(part, sizes)
+        for each, part in zip(ordered, measured.partitions, strict=True)
+    ]
+    caption = " ".join(extents.notices) or None
     body = stacked(
         details("Topic", columns, row),
-        table("Partitions", _PARTITION, partitions, caption=caption),
+        table("Partitions", (*_PARTITION, *sizes), partitions, caption=caption),
     )
-    return Report(document={"topic": {**row, "partitions": partitions}}, body=body)
+    document = {"topic": {**row, "partitions": partitions}} | _notices(extents.notices)
+    return Report(document=document, body=body)
 
 
 @command(app, "create")
@@ -321,8 +314,34 @@ def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
     )
 
 
-def _set_sizes(row: Document, segments: Sequence[segment_pb2.RemoteLogSegmentMetadata]) -> None:
-    row["remote_segments"], row["remote_bytes"] = documents.remote_totals(segments)
+async def _read_sizes(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str | None
+) -> Extents:
+    """Only diskless topics need the brokers, which an operator's machine may be unable to reach."""
+    chosen = (each for each in snapshot.topics if topic in (None, each.name))
+    ask_brokers = any(may_have_placeholders(each.configs) for each in chosen)
+    return await read_extents(session, topic, snapshot=snapshot, ask_brokers=ask_brokers)
+
+
+def _topic_sizes(topic: cluster_pb2.Topic, measured: TopicExtents) -> Document:
+    """Only a topic that is or was diskless has `wal_bytes`."""
+    sizes = {"remote_segments": measured.remote_segments, "remote_bytes": measured.remote_bytes}
+    return sizes | (
+        {"wal_bytes": measured.wal_bytes} if may_have_placeholders(topic.configs) else {}
+    )
+
+
+def _partition_sizes(measured: PartitionExtents, columns: Sequence[Column]) -> Document:
+    sizes = {
+        "remote_segments": measured.segments,
+        "remote_bytes": measured.bucket and measured.bucket.size_bytes,
+        "wal_bytes": measured.wal and measured.wal.size_bytes,
+    }
+    return {each.key: sizes[each.key] for each in columns}
+
+
+def _notices(notices: Sequence[str]) -> Document:
+    return {"notices": list(notices)} if notices else {}
 
 
 def _changes(operation: str, texts: Sequence[str] | None) -> list[cluster_pb2.ConfigChange]:

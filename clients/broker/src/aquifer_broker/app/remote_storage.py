@@ -72,6 +72,7 @@ class RemoteStorage:
             register=self.tiering.manager.register_wal_file,
             coordinated=coordinated,
         )
+        self.tiering.log_usages.cache = diskless.cache
         await running.enter_async_context(diskless)
         self.tiering.broker_logs.wal_reports = diskless.reports
         self.tiering.broker_logs.producers_behind = diskless.windows.behind

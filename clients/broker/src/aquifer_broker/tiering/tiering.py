@@ -15,6 +15,7 @@ from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.suite_tls import client_settings, server_settings
+from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.replication.follower import RemoteBootstrap
@@ -22,6 +23,7 @@ from aquifer_broker.replication.hosted_partitions import HostedPartitions, Leade
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
+from aquifer_broker.tiering.copy.log_usage import LogUsages
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
@@ -103,6 +105,7 @@ class TieringComponents:
         self._cluster_id = cluster_id
         self._logs = logs
         self._partitions = partitions
+        self.log_usages = LogUsages(partitions.hosted)
         self._storage_class = storage_class
         self._metadata_class = metadata_class
         self._hot = hot
@@ -131,6 +134,7 @@ class TieringComponents:
     def reconfigure(self, config: BrokerConfig) -> None:
         """Applies the dynamic settings: the rate limits of copies and remote reads."""
         settings = config.read(TieringSettings)
+        self.log_usages.reconfigure(config.read(DisklessSettings))
         if self._announcer is not None and self._limited_path is not None:
             self._announcer.limit_copies(_limit(settings.copy_bytes_per_s))
             self._limited_path.set_rate(_limit(settings.fetch_bytes_per_s))
@@ -189,7 +193,7 @@ class TieringComponents:
         roles = HostedRoles(self._partitions)
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(subscription_loop(metadata, self._tiered_partitions))
-        self.broker_logs = BrokerLogs(roles.find, storage)
+        self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
         self._server = await starting.enter_async_context(self._broker_log_server())
         announcer = self._announcer = Announcer(
             manager,
@@ -236,7 +240,10 @@ class TieringComponents:
     def _broker_log_server(self) -> GrpcServer:
         settings = server_settings(self._config.values, self._settings.listener)
         server = GrpcServer(settings, name="broker log")
-        server.add(add_BrokerLogServiceServicer_to_server, BrokerLogServicer(self.broker_logs))
+        server.add(
+            add_BrokerLogServiceServicer_to_server,
+            BrokerLogServicer(self.broker_logs, self.log_usages),
+        )
         return server
 
     def _listen(self, announcer: Announcer) -> None:

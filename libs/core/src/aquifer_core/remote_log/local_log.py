@@ -26,6 +26,22 @@ class RolledSegment:
     has_aborted_transactions: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveSegment:
+    """The segment that is written to, and what will roll it.
+
+    Attributes:
+        max_bytes: the effective `segment.bytes`.
+        roll_after_ms: the first record with a later timestamp rolls it.
+        idle_roll_at_ms: when it is rolled even if no record arrives; None: never.
+    """
+
+    size_bytes: int
+    max_bytes: int
+    roll_after_ms: int
+    idle_roll_at_ms: int | None
+
+
 class RetentionPreview(NamedTuple):
     """A log's retention limits and the segments that breach them. `end_offset` is inclusive, -1 for none."""
 
@@ -56,6 +72,7 @@ class LogDescription:
         segments: rolled ones, oldest first.
         local_only_bytes: bytes above `highest_remote_offset`, the active segment included.
         retention_preview: None unless the query asked for it.
+        active_segment: None if it is empty, the query asked for no segments, or the broker is of an earlier release.
     """
 
     topic_id_partition: TopicIdPartition
@@ -73,6 +90,7 @@ class LogDescription:
     local_bytes: int = 0
     local_segments: int = 0
     retention_preview: RetentionPreview | None = None
+    active_segment: ActiveSegment | None = None
 
     def epoch_cache(self) -> LeaderEpochCache:
         """The lineage as a queryable cache."""

@@ -116,6 +116,7 @@ _SERVICES: Final = {
         "SampleSegments": Rule(_ANY),
         "ListStalledDeletions": Rule(_ANY),
         "ListRemotePartitions": Rule(_ANY),
+        "ListRemoteUsage": Rule(_ANY),
     },
     "aquifer.storage.v1.JournalMirrorService": {
         "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
@@ -259,6 +260,7 @@ _SERVICES: Final = {
     },
     "aquifer.broker.v1.BrokerLogService": {
         "DescribeLogs": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        "ListLogUsage": Rule(_OPERATOR | _VIEWER),
         "CopySegment": Rule(_MANAGER),
         "UpdateRemoteLogOffsets": Rule(_MANAGER, audited=True),
         "RollSegment": Rule(_MANAGER),

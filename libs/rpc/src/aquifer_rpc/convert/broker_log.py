@@ -3,7 +3,7 @@
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
+from aquifer_core.remote_log.local_log import ActiveSegment, LogDescription, LogQuery, RolledSegment
 
 from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
 
@@ -58,6 +58,7 @@ def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> 
         local_bytes=log.local_bytes,
         local_segments=log.local_segments,
         retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
+        active_segment=_active_to_pb(log.active_segment) if log.active_segment else None,
     )
 
 
@@ -91,4 +92,25 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
         local_only_bytes=log.local_only_bytes,
         local_bytes=log.local_bytes,
         local_segments=log.local_segments,
+        active_segment=(
+            _active_from_pb(log.active_segment) if log.HasField("active_segment") else None
+        ),
+    )
+
+
+def _active_to_pb(active: ActiveSegment) -> pb.ActiveSegment:
+    return pb.ActiveSegment(
+        size_bytes=active.size_bytes,
+        max_bytes=active.max_bytes,
+        roll_after_ms=active.roll_after_ms,
+        idle_roll_at_ms=active.idle_roll_at_ms,
+    )
+
+
+def _active_from_pb(active: pb.ActiveSegment) -> ActiveSegment:
+    return ActiveSegment(
+        size_bytes=active.size_bytes,
+        max_bytes=active.max_bytes,
+        roll_after_ms=active.roll_after_ms,
+        idle_roll_at_ms=active.idle_roll_at_ms if active.HasField("idle_roll_at_ms") else None,
     )

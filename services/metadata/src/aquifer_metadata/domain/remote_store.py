@@ -1,11 +1,26 @@
 """The port behind RemoteStoreService, whose contract documents each method."""
 
 from collections.abc import AsyncIterator
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
+
+
+class RemoteUsage(NamedTuple):
+    """The finished segments of a partition; the fields are those of the message `RemoteUsage`."""
+
+    topic_id: KafkaUuid
+    topic: str
+    partition: int
+    segments: int
+    size_bytes: int
+    start_offset: int
+    end_offset: int
+    first_size_bytes: int
+    first_end_offset: int
+    first_timestamp_ms: int
 
 
 class RemoteStore(Protocol):
@@ -41,4 +56,8 @@ class RemoteStore(Protocol):
 
     async def partitions(self, topic: str) -> list[tuple[TopicIdPartition, bool]]:
         """Partitions of all topics with a name, each with whether it has segments."""
+        ...
+
+    def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
+        """Pages of totals, for the same partitions as `partitions`."""
         ...

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from dataclasses import asdict
 
+from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceServicer
 from aquifer_core.bounds.services import STORE_BINDING
@@ -10,7 +11,7 @@ from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_rpc import convert
 from aquifer_rpc.server.response_size import first_that_fit
 
-from aquifer_metadata.domain.remote_store import RemoteStore
+from aquifer_metadata.domain.remote_store import RemoteStore, RemoteUsage
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
 
 _SAMPLE_BYTES = 3 << 20
@@ -73,6 +74,27 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
             yield pb.ListRemotePartitionsResponse(
                 partition=convert.tip_to_pb(tip), has_segments=has_segments
             )
+
+    async def ListRemoteUsage(
+        self, request: pb.ListRemoteUsageRequest, context: Context
+    ) -> AsyncIterator[pb.ListRemoteUsageResponse]:
+        async for page in self._store.usage(request.topic):
+            yield pb.ListRemoteUsageResponse(partitions=map(_usage_to_pb, page))
+
+
+def _usage_to_pb(usage: RemoteUsage) -> pb.RemoteUsage:
+    return pb.RemoteUsage(
+        partition=TopicIdPartition(
+            topic_id=str(usage.topic_id), topic=usage.topic, partition=usage.partition
+        ),
+        segments=usage.segments,
+        size_bytes=usage.size_bytes,
+        start_offset=usage.start_offset,
+        end_offset=usage.end_offset,
+        first_size_bytes=usage.first_size_bytes,
+        first_end_offset=usage.first_end_offset,
+        first_timestamp_ms=usage.first_timestamp_ms,
+    )
 
 
 def _binding(message: pb.StoreBinding) -> StoreBinding:

@@ -40,9 +40,11 @@ class BrokerLogs:
         self,
         hosted: Callable[[TopicIdPartition], Partition | None],
         storage: RemoteStorageManager,
+        diskless_segment_ms: int | None = None,
     ) -> None:
         """`hosted`: The partition with exactly this topic id, if it is hosted here."""
         self._hosted = hosted
+        self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
@@ -53,7 +55,7 @@ class BrokerLogs:
         if hosted is None or hosted.log.lacks_leader_epochs:
             return None
         try:
-            return _describe(hosted, query)
+            return _describe(hosted, query, self._diskless_segment_ms)
         except AquiferError as error:
             logger.warning(
                 "log_not_described", partition=str(query.topic_id_partition), error=error.message
@@ -149,10 +151,14 @@ class BrokerLogs:
         return hosted
 
 
-def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
+def _describe(
+    hosted: Partition, query: LogQuery, diskless_segment_ms: int | None
+) -> LogDescription:
     log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()
+    active = None
     if query.max_segments > 0:
+        active = log.usage.active_segment(diskless_segment_ms)
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
     return LogDescription(
         topic_id_partition=query.topic_id_partition,
@@ -170,6 +176,7 @@ def _describe(hosted: Partition, query: LogQuery) -> LogDescription:
         local_bytes=log.logical_bytes,
         local_segments=log.segment_count,
         retention_preview=log.preview_retention() if query.preview_retention else None,
+        active_segment=active,
     )
 
 

@@ -13,6 +13,7 @@ from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
+from aquifer_broker.tiering.copy.log_usage import LogUsages
 
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -20,8 +21,9 @@ Context = grpc.aio.ServicerContext[Any, Any]
 class BrokerLogServicer(BrokerLogServiceServicer):
     """Serves `aquifer.broker.v1`."""
 
-    def __init__(self, logs: BrokerLogs) -> None:
+    def __init__(self, logs: BrokerLogs, usages: LogUsages | None = None) -> None:
         self._logs = logs
+        self._usages = usages
 
     async def DescribeLogs(
         self, request: pb.DescribeLogsRequest, context: Context
@@ -34,6 +36,14 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
         return pb.DescribeLogsResponse(logs=logs)
+
+    async def ListLogUsage(
+        self, request: pb.ListLogUsageRequest, context: Context
+    ) -> AsyncIterator[pb.ListLogUsageResponse]:
+        if self._usages is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this server lists no usage")
+        async for page in self._usages.pages(request.topic):
+            yield page
 
     async def CopySegment(
         self, request: pb.CopySegmentRequest, context: Context

@@ -141,6 +141,7 @@ class LogDescription(_message.Message):
     LOCAL_BYTES_FIELD_NUMBER: _builtins.int
     LOCAL_SEGMENTS_FIELD_NUMBER: _builtins.int
     RETENTION_PREVIEW_FIELD_NUMBER: _builtins.int
+    ACTIVE_SEGMENT_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
@@ -181,6 +182,10 @@ class LogDescription(_message.Message):
     def retention_preview(self) -> Global___RetentionPreview:
         """Present if requested."""
 
+    @_builtins.property
+    def active_segment(self) -> Global___ActiveSegment:
+        """Present if segments were requested and the active one has records. Earlier releases omit it."""
+
     def __init__(
         self,
         *,
@@ -200,16 +205,58 @@ class LogDescription(_message.Message):
         local_bytes: _builtins.int = ...,
         local_segments: _builtins.int = ...,
         retention_preview: Global___RetentionPreview | None = ...,
+        active_segment: Global___ActiveSegment | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__active_segment: _TypeAlias = _typing.Literal["active_segment"]  # noqa: Y015
+    _WhichOneofArgType__active_segment: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment"]  # noqa: Y015
     _WhichOneofReturnType__retention_preview: _TypeAlias = _typing.Literal["retention_preview"]  # noqa: Y015
     _WhichOneofArgType__retention_preview: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__active_segment) -> _WhichOneofReturnType__active_segment | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__retention_preview) -> _WhichOneofReturnType__retention_preview | None: ...
 
 Global___LogDescription: _TypeAlias = LogDescription  # noqa: Y015
+
+@_typing.final
+class ActiveSegment(_message.Message):
+    """The segment that is written to, and what will roll it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    ROLL_AFTER_MS_FIELD_NUMBER: _builtins.int
+    IDLE_ROLL_AT_MS_FIELD_NUMBER: _builtins.int
+    size_bytes: _builtins.int
+    """Bytes of its records."""
+    max_bytes: _builtins.int
+    """Effective `segment.bytes`."""
+    roll_after_ms: _builtins.int
+    """The first record with a later timestamp rolls it."""
+    idle_roll_at_ms: _builtins.int
+    """When it is rolled even if no record arrives; absent: never."""
+    def __init__(
+        self,
+        *,
+        size_bytes: _builtins.int = ...,
+        max_bytes: _builtins.int = ...,
+        roll_after_ms: _builtins.int = ...,
+        idle_roll_at_ms: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms", "idle_roll_at_ms", b"idle_roll_at_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms", "idle_roll_at_ms", b"idle_roll_at_ms", "max_bytes", b"max_bytes", "roll_after_ms", b"roll_after_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__idle_roll_at_ms: _TypeAlias = _typing.Literal["idle_roll_at_ms"]  # noqa: Y015
+    _WhichOneofArgType__idle_roll_at_ms: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__idle_roll_at_ms) -> _WhichOneofReturnType__idle_roll_at_ms | None: ...
+
+Global___ActiveSegment: _TypeAlias = ActiveSegment  # noqa: Y015
 
 @_typing.final
 class RetentionPreview(_message.Message):
@@ -272,6 +319,231 @@ class DescribeLogsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeLogsResponse: _TypeAlias = DescribeLogsResponse  # noqa: Y015
+
+@_typing.final
+class ListLogUsageRequest(_message.Message):
+    """Requests the usage of logs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Only this topic; empty: all."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLogUsageRequest: _TypeAlias = ListLogUsageRequest  # noqa: Y015
+
+@_typing.final
+class LogUsage(_message.Message):
+    """Where the records of one replica or copy are. Sizes count a placeholder as the batch that it refers to, except `disk_bytes`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    LOCAL_LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
+    HIGHEST_REMOTE_OFFSET_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    LOCAL_ONLY_BYTES_FIELD_NUMBER: _builtins.int
+    WAL_FIELD_NUMBER: _builtins.int
+    GROWTH_FIELD_NUMBER: _builtins.int
+    SEGMENT_BYTES_FIELD_NUMBER: _builtins.int
+    SEGMENT_MS_FIELD_NUMBER: _builtins.int
+    RECORDS_PER_BATCH_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id."""
+    partition: _builtins.int
+    """Partition number."""
+    log_start_offset: _builtins.int
+    """First offset of the partition, remote included."""
+    local_log_start_offset: _builtins.int
+    """First local offset."""
+    log_end_offset: _builtins.int
+    """Next offset to be written."""
+    highest_remote_offset: _builtins.int
+    """Highest offset that the broker knows to be remote; -1 for none."""
+    disk_bytes: _builtins.int
+    """Bytes of the `.log` files and of the files in the diskless cache."""
+    local_only_bytes: _builtins.int
+    """Bytes of the local log above `highest_remote_offset`."""
+    segment_bytes: _builtins.int
+    """Effective `segment.bytes`."""
+    segment_ms: _builtins.int
+    """Effective `segment.ms`."""
+    records_per_batch: _builtins.float
+    """Average in a recent segment; 0: unknown."""
+    @_builtins.property
+    def wal(self) -> Global___WalUsage:
+        """Absent if the log needs no WAL file."""
+
+    @_builtins.property
+    def growth(self) -> Global___LogGrowth:
+        """Absent if no local record has a timestamp."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+        local_log_start_offset: _builtins.int = ...,
+        log_end_offset: _builtins.int = ...,
+        highest_remote_offset: _builtins.int = ...,
+        disk_bytes: _builtins.int = ...,
+        local_only_bytes: _builtins.int = ...,
+        wal: Global___WalUsage | None = ...,
+        growth: Global___LogGrowth | None = ...,
+        segment_bytes: _builtins.int = ...,
+        segment_ms: _builtins.int = ...,
+        records_per_batch: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_growth", b"_growth", "_wal", b"_wal", "growth", b"growth", "wal", b"wal"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_growth", b"_growth", "_wal", b"_wal", "disk_bytes", b"disk_bytes", "growth", b"growth", "highest_remote_offset", b"highest_remote_offset", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "partition", b"partition", "records_per_batch", b"records_per_batch", "segment_bytes", b"segment_bytes", "segment_ms", b"segment_ms", "topic_id", b"topic_id", "wal", b"wal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__growth: _TypeAlias = _typing.Literal["growth"]  # noqa: Y015
+    _WhichOneofArgType__growth: _TypeAlias = _typing.Literal["_growth", b"_growth"]  # noqa: Y015
+    _WhichOneofReturnType__wal: _TypeAlias = _typing.Literal["wal"]  # noqa: Y015
+    _WhichOneofArgType__wal: _TypeAlias = _typing.Literal["_wal", b"_wal"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__growth) -> _WhichOneofReturnType__growth | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wal) -> _WhichOneofReturnType__wal | None: ...
+
+Global___LogUsage: _TypeAlias = LogUsage  # noqa: Y015
+
+@_typing.final
+class WalUsage(_message.Message):
+    """The records that a log has not released from WAL files."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    start_offset: _builtins.int
+    """First offset."""
+    end_offset: _builtins.int
+    """Offset after the last."""
+    size_bytes: _builtins.int
+    """Their size."""
+    def __init__(
+        self,
+        *,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "size_bytes", b"size_bytes", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WalUsage: _TypeAlias = WalUsage  # noqa: Y015
+
+@_typing.final
+class LogGrowth(_message.Message):
+    """What a log has gained since the earliest timestamp that the broker has in memory."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    since_ms: _builtins.int
+    """That timestamp."""
+    start_offset: _builtins.int
+    """First offset gained."""
+    size_bytes: _builtins.int
+    """Bytes from there to the log end."""
+    def __init__(
+        self,
+        *,
+        since_ms: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["since_ms", b"since_ms", "size_bytes", b"size_bytes", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogGrowth: _TypeAlias = LogGrowth  # noqa: Y015
+
+@_typing.final
+class WalLimits(_message.Message):
+    """A broker's limits on WAL files."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PUTS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    FILE_BYTES_FIELD_NUMBER: _builtins.int
+    SEGMENT_MS_FIELD_NUMBER: _builtins.int
+    puts_per_second: _builtins.float
+    """`diskless.wal.puts.per.second`."""
+    file_bytes: _builtins.int
+    """`diskless.wal.file.bytes`."""
+    segment_ms: _builtins.int
+    """`diskless.segment.ms`."""
+    def __init__(
+        self,
+        *,
+        puts_per_second: _builtins.float = ...,
+        file_bytes: _builtins.int = ...,
+        segment_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file_bytes", b"file_bytes", "puts_per_second", b"puts_per_second", "segment_ms", b"segment_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WalLimits: _TypeAlias = WalLimits  # noqa: Y015
+
+@_typing.final
+class ListLogUsageResponse(_message.Message):
+    """Some logs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOGS_FIELD_NUMBER: _builtins.int
+    WAL_LIMITS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUsage]:
+        """At most 500."""
+
+    @_builtins.property
+    def wal_limits(self) -> Global___WalLimits:
+        """The limits in force; absent while the broker starts."""
+
+    def __init__(
+        self,
+        *,
+        logs: _abc.Iterable[Global___LogUsage] | None = ...,
+        wal_limits: Global___WalLimits | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits", "wal_limits", b"wal_limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits", "logs", b"logs", "wal_limits", b"wal_limits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__wal_limits: _TypeAlias = _typing.Literal["wal_limits"]  # noqa: Y015
+    _WhichOneofArgType__wal_limits: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wal_limits) -> _WhichOneofReturnType__wal_limits | None: ...
+
+Global___ListLogUsageResponse: _TypeAlias = ListLogUsageResponse  # noqa: Y015
 
 @_typing.final
 class CopySegmentRequest(_message.Message):

@@ -48,6 +48,11 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.FromString,
                 _registered_method=True)
+        self.ListLogUsage = channel.unary_stream(
+                '/aquifer.broker.v1.BrokerLogService/ListLogUsage',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageResponse.FromString,
+                _registered_method=True)
         self.CopySegment = channel.unary_stream(
                 '/aquifer.broker.v1.BrokerLogService/CopySegment',
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.CopySegmentRequest.SerializeToString,
@@ -89,6 +94,15 @@ class BrokerLogServiceServicer:
 
     def DescribeLogs(self, request, context):
         """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListLogUsage(self, request, context):
+        """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
 
         Errors: only the common ones.
         """
@@ -154,6 +168,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.SerializeToString,
             ),
+            'ListLogUsage': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListLogUsage,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageResponse.SerializeToString,
+            ),
             'CopySegment': grpc.unary_stream_rpc_method_handler(
                     servicer.CopySegment,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.CopySegmentRequest.FromString,
@@ -216,6 +235,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/DescribeLogs',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListLogUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListLogUsage',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageResponse.FromString,
             options,
             channel_credentials,
             insecure,

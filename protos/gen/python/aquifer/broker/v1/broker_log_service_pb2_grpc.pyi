@@ -47,6 +47,11 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListLogUsage: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLogUsageRequest, _broker_log_service_pb2.ListLogUsageResponse]
+    """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
+
+    Errors: only the common ones.
+    """
     CopySegment: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.CopySegmentRequest, _broker_log_service_pb2.CopySegmentResponse]
     """Uploads a rolled segment to the storage service. Progress is sent about once a second, and the
     last message has the result. Cancelling stops the upload and deletes the partial copy.
@@ -94,6 +99,11 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     DescribeLogs: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.DescribeLogsRequest, _broker_log_service_pb2.DescribeLogsResponse]  # type: ignore[assignment]
     """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+    Errors: only the common ones.
+    """
+    ListLogUsage: _aio.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLogUsageRequest, _broker_log_service_pb2.ListLogUsageResponse]  # type: ignore[assignment]
+    """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
 
     Errors: only the common ones.
     """
@@ -147,6 +157,17 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.DescribeLogsResponse, _abc.Awaitable[_broker_log_service_pb2.DescribeLogsResponse]]:
         """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListLogUsage(
+        self,
+        request: _broker_log_service_pb2.ListLogUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.ListLogUsageResponse], _abc.AsyncIterator[_broker_log_service_pb2.ListLogUsageResponse]]:
+        """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
 
         Errors: only the common ones.
         """

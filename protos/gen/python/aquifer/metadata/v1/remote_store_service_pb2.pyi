@@ -349,3 +349,101 @@ class ListRemotePartitionsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListRemotePartitionsResponse: _TypeAlias = ListRemotePartitionsResponse  # noqa: Y015
+
+@_typing.final
+class ListRemoteUsageRequest(_message.Message):
+    """Request for totals."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Topic name; empty for all topics."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRemoteUsageRequest: _TypeAlias = ListRemoteUsageRequest  # noqa: Y015
+
+@_typing.final
+class RemoteUsage(_message.Message):
+    """The finished segments of one partition, duplicates included. Without segments, all figures are 0."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    FIRST_SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    FIRST_END_OFFSET_FIELD_NUMBER: _builtins.int
+    FIRST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    segments: _builtins.int
+    """Number of segments."""
+    size_bytes: _builtins.int
+    """Bytes of their `.log` files, before the store's compression."""
+    start_offset: _builtins.int
+    """First offset."""
+    end_offset: _builtins.int
+    """Offset after the last."""
+    first_size_bytes: _builtins.int
+    """Bytes of the first segment."""
+    first_end_offset: _builtins.int
+    """Offset after the first segment."""
+    first_timestamp_ms: _builtins.int
+    """Largest timestamp of the first segment, or the time of its copy if it has none."""
+    @_builtins.property
+    def partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        partition: _partition_pb2.TopicIdPartition | None = ...,
+        segments: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        first_size_bytes: _builtins.int = ...,
+        first_end_offset: _builtins.int = ...,
+        first_timestamp_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "first_end_offset", b"first_end_offset", "first_size_bytes", b"first_size_bytes", "first_timestamp_ms", b"first_timestamp_ms", "partition", b"partition", "segments", b"segments", "size_bytes", b"size_bytes", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoteUsage: _TypeAlias = RemoteUsage  # noqa: Y015
+
+@_typing.final
+class ListRemoteUsageResponse(_message.Message):
+    """A page of totals."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RemoteUsage]:
+        """At most 1,000, by topic id and partition."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___RemoteUsage] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRemoteUsageResponse: _TypeAlias = ListRemoteUsageResponse  # noqa: Y015

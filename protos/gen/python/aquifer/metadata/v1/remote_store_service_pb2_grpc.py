@@ -68,6 +68,11 @@ class RemoteStoreServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsResponse.FromString,
                 _registered_method=True)
+        self.ListRemoteUsage = channel.unary_stream(
+                '/aquifer.metadata.v1.RemoteStoreService/ListRemoteUsage',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.FromString,
+                _registered_method=True)
 
 
 class RemoteStoreServiceServicer:
@@ -132,6 +137,16 @@ class RemoteStoreServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListRemoteUsage(self, request, context):
+        """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
+        topic are not counted.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RemoteStoreServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -164,6 +179,11 @@ def add_RemoteStoreServiceServicer_to_server(servicer, server):
                     servicer.ListRemotePartitions,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsResponse.SerializeToString,
+            ),
+            'ListRemoteUsage': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListRemoteUsage,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -332,6 +352,33 @@ class RemoteStoreService:
             '/aquifer.metadata.v1.RemoteStoreService/ListRemotePartitions',
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemotePartitionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRemoteUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.RemoteStoreService/ListRemoteUsage',
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -68,6 +68,12 @@ class RemoteStoreServiceStub:
 
     Errors: none beyond the service's.
     """
+    ListRemoteUsage: _grpc.UnaryStreamMultiCallable[_remote_store_service_pb2.ListRemoteUsageRequest, _remote_store_service_pb2.ListRemoteUsageResponse]
+    """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
+    topic are not counted.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
@@ -106,6 +112,12 @@ class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
     """
     ListRemotePartitions: _aio.UnaryStreamMultiCallable[_remote_store_service_pb2.ListRemotePartitionsRequest, _remote_store_service_pb2.ListRemotePartitionsResponse]  # type: ignore[assignment]
     """Lists the partitions of all topics with a name, in any cluster, except those marked for deletion.
+
+    Errors: none beyond the service's.
+    """
+    ListRemoteUsage: _aio.UnaryStreamMultiCallable[_remote_store_service_pb2.ListRemoteUsageRequest, _remote_store_service_pb2.ListRemoteUsageResponse]  # type: ignore[assignment]
+    """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
+    topic are not counted.
 
     Errors: none beyond the service's.
     """
@@ -180,6 +192,18 @@ class RemoteStoreServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_store_service_pb2.ListRemotePartitionsResponse], _abc.AsyncIterator[_remote_store_service_pb2.ListRemotePartitionsResponse]]:
         """Lists the partitions of all topics with a name, in any cluster, except those marked for deletion.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ListRemoteUsage(
+        self,
+        request: _remote_store_service_pb2.ListRemoteUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_remote_store_service_pb2.ListRemoteUsageResponse], _abc.AsyncIterator[_remote_store_service_pb2.ListRemoteUsageResponse]]:
+        """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
+        topic are not counted.
 
         Errors: none beyond the service's.
         """

@@ -2,8 +2,8 @@
 
 import hashlib
 import uuid
-from collections.abc import AsyncIterator
-from typing import Final
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, UnavailableError
@@ -11,7 +11,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import TextClause, text
+from sqlalchemy import Row, TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
@@ -21,6 +21,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
     segment_from_row,
 )
+from aquifer_metadata.domain.remote_store import RemoteUsage
 
 _BINDING: Final = text("SELECT store_id, location FROM remote_store")
 
@@ -71,6 +72,24 @@ _PARTITIONS: Final = text("""
 SELECT p.topic, p.topic_id, p.partition,
   EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition) AS has_segments
 FROM remote_log_partition p WHERE :topic IN (p.topic, '') AND p.delete_state IS NULL
+ORDER BY p.topic_id, p.partition
+""")
+
+_USAGE_PAGE: Final = 1000
+_FINISHED_SEGMENTS: Final = f"""remote_log_segment s
+  WHERE s.topic_id = p.topic_id AND s.partition = p.partition AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}"""
+_USAGE: Final = text(f"""
+SELECT p.topic_id, p.topic, p.partition, total.segments, coalesce(total.size_bytes, 0), coalesce(oldest.start_offset, 0),
+  coalesce(total.end_offset + 1, 0), coalesce(oldest.segment_size_bytes, 0), coalesce(oldest.end_offset + 1, 0),
+  coalesce(nullif(oldest.max_timestamp_ms, -1), oldest.event_timestamp_ms, 0)
+FROM (
+  SELECT topic_id, topic, partition FROM remote_log_partition
+  WHERE (topic_id, partition) > (:topic_id, :partition) AND :topic IN (topic, '') AND delete_state IS NULL
+  ORDER BY topic_id, partition LIMIT {_USAGE_PAGE}) p
+CROSS JOIN LATERAL (
+  SELECT count(*) AS segments, sum(segment_size_bytes)::bigint AS size_bytes, max(end_offset) AS end_offset
+  FROM {_FINISHED_SEGMENTS}) total
+LEFT JOIN LATERAL (SELECT * FROM {_FINISHED_SEGMENTS} ORDER BY start_offset LIMIT 1) oldest ON true
 ORDER BY p.topic_id, p.partition
 """)
 
@@ -135,6 +154,19 @@ class SqlRemoteStore:
         """Partitions of all topics with a name, each with whether it has segments."""
         rows = await self._read(_PARTITIONS, topic=topic)
         return [(_partition(row), row["has_segments"]) for row in rows]
+
+    async def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
+        """Pages of totals. Each is one statement, so that none reads all segments."""
+        values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
+
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(_USAGE, values)).all()
+
+        while rows := await self._database.read(work):
+            yield [RemoteUsage._make((KafkaUuid(row.topic_id.bytes), *row[1:])) for row in rows]
+            if len(rows) < _USAGE_PAGE:
+                return
+            values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
 
     async def _read_cluster(self, statement: TextClause, **values: object) -> Columns:
         if rows := await self._read(statement, **values):

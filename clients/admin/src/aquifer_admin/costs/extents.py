@@ -1,0 +1,333 @@
+"""Which offsets and bytes of each partition are in the bucket, in WAL files and on disks."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, WalLimits
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
+from aquifer_core.config.topic import (
+    REMOTE_STORAGE_ENABLE,
+    diskless_mode,
+    is_true,
+    may_have_placeholders,
+)
+
+from aquifer_admin.cluster import read_snapshot, topic_in
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.costs.sources import (
+    BrokerUsage,
+    read_broker_usage,
+    read_remote_usage,
+    uses_metadata_topic,
+)
+
+METADATA_TOPIC_NOTICE: Final = "Remote sizes need segment metadata in PostgreSQL."
+
+
+class Kind(StrEnum):
+    """How a topic stores new records."""
+
+    UNTIERED = "untiered"
+    TIERED = "tiered"
+    DISKLESS = "diskless"
+    COORDINATED = "coordinated"
+
+
+class Extent(NamedTuple):
+    """The offsets from `start_offset` up to `end_offset`, exclusive, and their size if it is known."""
+
+    start_offset: int
+    end_offset: int
+    size_bytes: int | None
+
+
+class Growth(NamedTuple):
+    """What a partition has gained since the timestamp of one of its oldest records."""
+
+    since_ms: int
+    records: int
+    size_bytes: int
+
+
+_EMPTY: Final = Extent(0, 0, 0)
+_NO_SEGMENTS: Final = RemoteUsage()
+
+
+class PartitionExtents(NamedTuple):
+    """One partition. None means unknown; an extent that holds nothing has equal offsets.
+
+    Extents overlap where records are in several places.
+
+    Attributes:
+        leader: None without one, and for Apache Kafka.
+        start_offset, end_offset: of the log; of the bucket's part if no broker has reported it.
+        bucket: the finished segments. They may start before the log does.
+        wal: the records that wait in WAL files to be tiered.
+        disk: the leader's local offsets, with the bytes of all replicas and diskless caches.
+        retained_bytes: one copy of every record. Segments of unknown size count at the local bytes per record.
+        untiered_bytes: the part of it that is in no segment yet.
+        log: the report of the leader, or else of the longest replica.
+    """
+
+    partition: int
+    leader: int | None
+    start_offset: int
+    end_offset: int
+    bucket: Extent | None
+    wal: Extent | None
+    disk: Extent | None
+    segments: int | None
+    retained_bytes: int
+    untiered_bytes: int
+    growth: Growth | None
+    log: LogUsage | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicExtents:
+    """One topic. A total counts the partitions where it is known, and is None if there are none.
+
+    Attributes:
+        known: None for a topic of Apache Kafka, of which only the segments are visible.
+        partitions: by number.
+    """
+
+    name: str
+    topic_id: str
+    kind: Kind
+    known: cluster_pb2.Topic | None
+    partitions: Sequence[PartitionExtents]
+
+    @property
+    def is_apache_kafka(self) -> bool:
+        """Whether it is tiered by the plugin."""
+        return self.known is None
+
+    @property
+    def disk_bytes(self) -> int | None:
+        """On all brokers."""
+        return _total(each.disk.size_bytes for each in self.partitions if each.disk)
+
+    @property
+    def wal_bytes(self) -> int | None:
+        """Waiting in WAL files."""
+        return _total(each.wal.size_bytes for each in self.partitions if each.wal)
+
+    @property
+    def remote_bytes(self) -> int | None:
+        """In finished segments."""
+        return _total(each.bucket.size_bytes for each in self.partitions if each.bucket)
+
+    @property
+    def remote_segments(self) -> int | None:
+        """Finished segments."""
+        return _total(each.segments for each in self.partitions)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Extents:
+    """The answer of `read_extents`.
+
+    Attributes:
+        topics: by name and id.
+        wal_limits: of the brokers that answered.
+        notices: what is missing from the figures, and why; one sentence each.
+    """
+
+    topics: Sequence[TopicExtents]
+    snapshot: cluster_pb2.ClusterSnapshot
+    wal_limits: Sequence[WalLimits] = ()
+    notices: Sequence[str] = ()
+
+
+async def read_extents(
+    session: Session,
+    topic: str | None = None,
+    *,
+    snapshot: cluster_pb2.ClusterSnapshot | None = None,
+    ask_brokers: bool = True,
+) -> Extents:
+    """All topics, or those with a name, of the broker nodes and of Apache Kafka clusters.
+
+    Makes one call to the metadata service and one to each broker, whatever the number of partitions.
+    A broker that does not answer becomes a notice.
+
+    Args:
+        snapshot: a recent one, to save reading it.
+        ask_brokers: False leaves disks and WAL files unknown.
+
+    Raises:
+        RemoteResourceNotFoundError: no topic has the name.
+        AquiferError: the metadata service failed.
+    """
+    if snapshot is None:
+        snapshot = await read_snapshot(session.peer(Role.METADATA))
+    topics = [each for each in snapshot.topics if topic in (None, each.name)]
+    holders = {each for known in topics for part in known.partitions for each in part.replicas}
+    # Any live broker may have a copy of a coordinated partition.
+    asked = [each for each in snapshot.brokers if each.alive or each.broker_id in holders]
+    reports = asyncio.gather(
+        *(read_broker_usage(session, each, topic or "") for each in asked if topics and ask_brokers)
+    )
+    try:
+        remote = await read_remote_usage(session, snapshot, topic or "")
+        brokers = await reports
+    finally:
+        reports.cancel()
+        await asyncio.gather(reports, return_exceptions=True)
+    found = combine(snapshot, topics, remote, brokers)
+    if topic is not None and not found.topics:
+        topic_in(snapshot, topic)
+    return found
+
+
+def combine(
+    snapshot: cluster_pb2.ClusterSnapshot,
+    topics: Sequence[cluster_pb2.Topic],
+    remote: Iterable[RemoteUsage],
+    brokers: Sequence[BrokerUsage],
+) -> Extents:
+    """Joins the answers for some topics of a snapshot. Other topics with segments are Apache Kafka's."""
+    by_topic: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
+    for each in remote:
+        where = each.partition
+        by_topic[where.topic_id][where.partition] = each
+    logs: defaultdict[tuple[str, int], dict[int, LogUsage]] = defaultdict(dict)
+    for broker in brokers:
+        for key, log in broker.logs.items():
+            logs[key][broker.broker_id] = log
+    knows_segments = not uses_metadata_topic(snapshot)
+    found = [
+        _topic(each, by_topic.pop(each.topic_id, {}) if knows_segments else None, logs)
+        for each in topics
+    ]
+    ours = {each.topic_id for each in snapshot.topics}
+    found += [
+        _kafka_topic(usages)
+        for topic_id, usages in by_topic.items()
+        if topic_id not in ours and any(each.segments for each in usages.values())
+    ]
+    notices = [
+        f"Broker {each.broker_id} is not counted: {each.problem}."
+        for each in brokers
+        if each.problem
+    ]
+    return Extents(
+        topics=sorted(found, key=lambda each: (each.name, each.topic_id)),
+        snapshot=snapshot,
+        wal_limits=[each.wal_limits for each in brokers if each.wal_limits is not None],
+        notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
+    )
+
+
+def kind_of(configs: Mapping[str, str]) -> Kind:
+    """The kind of a topic of the broker nodes."""
+    if mode := diskless_mode(configs):
+        return Kind.DISKLESS if mode == "leader" else Kind.COORDINATED
+    return Kind.TIERED if is_true(configs, REMOTE_STORAGE_ENABLE) else Kind.UNTIERED
+
+
+def _topic(
+    known: cluster_pb2.Topic,
+    remote: Mapping[int, RemoteUsage] | None,
+    logs: Mapping[tuple[str, int], Mapping[int, LogUsage]],
+) -> TopicExtents:
+    topic_id, configs = known.topic_id, dict(known.configs)
+    has_wal = may_have_placeholders(configs)
+    partitions = [
+        _partition(
+            each.partition,
+            each.leader,
+            None if remote is None else remote.get(each.partition, _NO_SEGMENTS),
+            logs.get((topic_id, each.partition), {}),
+            has_wal=has_wal,
+        )
+        for each in sorted(known.partitions, key=lambda each: each.partition)
+    ]
+    kind = kind_of(configs)
+    return TopicExtents(
+        name=known.name, topic_id=topic_id, kind=kind, known=known, partitions=partitions
+    )
+
+
+def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
+    where = next(iter(remote.values())).partition
+    partitions = [_partition(each, -1, remote[each], {}, has_wal=False) for each in sorted(remote)]
+    return TopicExtents(
+        name=where.topic,
+        topic_id=where.topic_id,
+        kind=Kind.TIERED,
+        known=None,
+        partitions=partitions,
+    )
+
+
+def _partition(
+    number: int,
+    leader: int,
+    remote: RemoteUsage | None,
+    logs: Mapping[int, LogUsage],
+    *,
+    has_wal: bool,
+) -> PartitionExtents:
+    log = logs.get(leader) or max(logs.values(), key=lambda each: each.log_end_offset, default=None)
+    bucket = remote and Extent(remote.start_offset, remote.end_offset, remote.size_bytes)
+    start, end, retained_bytes = bucket or _EMPTY
+    disk, wal, untiered_bytes = None, None if has_wal else _EMPTY, 0
+    if log is not None:
+        untiered_bytes = _untiered_bytes(log, end)
+        start, end = log.log_start_offset, log.log_end_offset
+        disk_bytes = sum([each.disk_bytes for each in logs.values()])
+        disk = Extent(log.local_log_start_offset, end, disk_bytes)
+        used = log.wal
+        wal = Extent(used.start_offset, used.end_offset, used.size_bytes) if has_wal else _EMPTY
+        if remote is None:
+            tiered_end = log.highest_remote_offset + 1
+            bucket = Extent(start, tiered_end, None) if tiered_end > start else None
+            records = max(1, end - log.growth.start_offset)
+            retained_bytes = max(0, tiered_end - start) * log.growth.size_bytes // records
+    return PartitionExtents(
+        number,
+        None if leader < 0 else leader,
+        start,
+        end,
+        bucket,
+        wal,
+        disk,
+        None if remote is None else remote.segments,
+        (retained_bytes or 0) + untiered_bytes,
+        untiered_bytes,
+        _growth(remote, log, end, untiered_bytes),
+        log,
+    )
+
+
+def _untiered_bytes(log: LogUsage, tiered_end: int) -> int:
+    """A broker learns of copies late, above all after a restart; those are taken off in proportion."""
+    first = max(log.highest_remote_offset + 1, log.local_log_start_offset)
+    if tiered_end <= first:
+        return log.local_only_bytes
+    end = log.log_end_offset
+    return log.local_only_bytes * max(0, end - tiered_end) // max(1, end - first)
+
+
+def _growth(
+    remote: RemoteUsage | None, log: LogUsage | None, end_offset: int, untiered_bytes: int
+) -> Growth | None:
+    """From the first segment or the local log, whichever reaches further back."""
+    local = log.growth if log is not None and log.HasField("growth") else None
+    if remote and remote.segments and (not local or remote.first_end_offset < local.start_offset):
+        size_bytes = remote.size_bytes - remote.first_size_bytes + untiered_bytes
+        records = max(0, end_offset - remote.first_end_offset)
+        return Growth(remote.first_timestamp_ms, records, size_bytes)
+    return local and Growth(local.since_ms, end_offset - local.start_offset, local.size_bytes)
+
+
+def _total(values: Iterable[int | None]) -> int | None:
+    known = [each for each in values if each is not None]
+    return sum(known) if known else None

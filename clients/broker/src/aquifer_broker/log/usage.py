@@ -1,0 +1,92 @@
+"""Figures of a log for operators: where its records are, how it grew, and when it rolls."""
+
+from typing import NamedTuple
+
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.remote_log.local_log import ActiveSegment
+
+from aquifer_broker.log.state import LogState
+
+
+class WalUsage(NamedTuple):
+    """The records that are not released from WAL files; `end_offset` is exclusive."""
+
+    start_offset: int
+    end_offset: int
+    size_bytes: int
+
+
+class LogGrowth(NamedTuple):
+    """The records from `start_offset` on, which were written since `since_ms`."""
+
+    since_ms: int
+    start_offset: int
+    size_bytes: int
+
+
+class LogUsage:
+    """Reads only memory. Sizes count a placeholder as the batch that it refers to."""
+
+    __slots__ = ("_state",)
+
+    def __init__(self, state: LogState) -> None:
+        self._state = state
+
+    def wal(self) -> WalUsage | None:
+        """None if the log needs no WAL file."""
+        state = self._state
+        if not state.segments.diskless:
+            return None
+        released = max(state.wal_released_offset, state.log_start_offset)
+        start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
+        for each in state.segments.diskless.values():
+            if batches := range(each.number_of(released), len(each.files)):
+                start_offset = min(start_offset, max(released, each.offsets[0]))
+                end_offset = each.end_offset
+                size_bytes += each.size_of(batches)
+        return WalUsage(start_offset, end_offset, size_bytes) if size_bytes else None
+
+    def growth(self) -> LogGrowth | None:
+        """Since the first record or, for a segment that was loaded from disk, since that segment's newest."""
+        segments = self._state.segments
+        first = segments.first
+        if first.first_timestamp_ms is not None:
+            return LogGrowth(first.first_timestamp_ms, first.base_offset, segments.logical_bytes)
+        if first.max_timestamp_ms < 0:
+            return None
+        size_bytes = segments.logical_bytes - segments.logical_bytes_of(first)
+        return LogGrowth(first.max_timestamp_ms, self._state.end_of(first), size_bytes)
+
+    def records_per_batch(self) -> float:
+        """The average in the newest diskless segment, or else in the active one; 0 if unknown.
+
+        The offset index has an entry for every batch only if they are larger than its interval.
+        """
+        state = self._state
+        active = state.segments.active
+        summary = next(reversed(state.segments.diskless.values()), None)
+        if summary is not None and summary.files:
+            return (summary.end_offset - summary.offsets[0]) / len(summary.files)
+        batches = active.offset_index_file.entry_count + 1
+        if active.size_bytes <= 2 * batches * state.config.index_interval_bytes:
+            return 0
+        return (state.log_end_offset - active.base_offset) / batches
+
+    def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
+        """None while it is empty. Besides appends, local retention and the age of a diskless segment roll it."""
+        segments, config = self._state.segments, self._state.config
+        active = segments.active
+        if not active.size_bytes:
+            return None
+        idle_ms = []
+        retention_ms = config.effective_local_retention_ms
+        if config.delete and retention_ms >= 0 and active.max_timestamp_ms >= 0:
+            idle_ms.append(active.max_timestamp_ms + retention_ms)
+        if diskless_segment_ms is not None and (summary := segments.diskless.get(active)):
+            idle_ms.append(summary.started_ms + min(diskless_segment_ms, config.segment_ms))
+        return ActiveSegment(
+            size_bytes=segments.logical_bytes_of(active),
+            max_bytes=config.segment_bytes,
+            roll_after_ms=min(active.roll_after_ms(config), LONG_MAX),
+            idle_roll_at_ms=min(*idle_ms, LONG_MAX) if idle_ms else None,
+        )

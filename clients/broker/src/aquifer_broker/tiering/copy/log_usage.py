@@ -1,0 +1,70 @@
+"""Answers ListLogUsage."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Final
+
+from aquifer.broker.v1 import broker_log_service_pb2 as pb
+
+from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.log.diskless.cache import SegmentCache
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication.partition import Partition
+
+_PAGE_LOGS: Final = 500
+
+
+class LogUsages:
+    """The usage of this broker's logs.
+
+    Attributes:
+        cache: Set once the broker serves diskless topics.
+    """
+
+    def __init__(self, hosted: Callable[[], Iterable[Partition]]) -> None:
+        self._hosted = hosted
+        self._wal_limits: pb.WalLimits | None = None
+        self.cache: SegmentCache | None = None
+
+    def reconfigure(self, settings: DisklessSettings) -> None:
+        """Takes the limits to report."""
+        self._wal_limits = pb.WalLimits(
+            puts_per_second=settings.puts_per_s,
+            file_bytes=settings.file_bytes,
+            segment_ms=settings.segment_ms,
+        )
+
+    async def pages(self, topic: str) -> AsyncIterator[pb.ListLogUsageResponse]:
+        """The logs of one topic, or of all. Other work runs between the pages, of which there is at least one."""
+        logs = [each.log for each in self._hosted() if topic in ("", each.topic_id_partition.topic)]
+        for start in range(0, len(logs) or 1, _PAGE_LOGS):
+            page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
+            for log in logs[start : start + _PAGE_LOGS]:
+                if log.is_online:
+                    self._add(page, log)
+            yield page
+            await asyncio.sleep(0)
+
+    def _add(self, page: pb.ListLogUsageResponse, log: PartitionLog) -> None:
+        where, config = log.topic_id_partition, log.config
+        added = page.logs.add(
+            topic_id=str(where.topic_id),
+            partition=where.partition,
+            log_start_offset=log.log_start_offset,
+            local_log_start_offset=log.local_log_start_offset,
+            log_end_offset=log.log_end_offset,
+            highest_remote_offset=log.highest_offset_in_remote_storage,
+            disk_bytes=log.size_bytes,
+            local_only_bytes=log.local_only_bytes if config.tiered else log.logical_bytes,
+            segment_bytes=config.segment_bytes,
+            segment_ms=config.segment_ms,
+            records_per_batch=log.usage.records_per_batch(),
+        )
+        if (growth := log.usage.growth()) is not None:
+            grown = added.growth
+            grown.since_ms, grown.start_offset, grown.size_bytes = growth
+        if (wal := log.usage.wal()) is not None:
+            used = added.wal
+            used.start_offset, used.end_offset, used.size_bytes = wal
+        if self.cache is not None and (segments := log.diskless.segments):
+            added.disk_bytes += sum(map(self.cache.file_bytes_of, segments))
