@@ -26,6 +26,8 @@ async def test_why_names_reasons_for_a_partition_an_offset_and_a_segment(
     shown = await admin.run("why", "orders", "0", "--segment", segment_id)
     assert shown.code == 0
     assert segment_id in shown.out
+    assert "unreadable" not in shown.out
+    assert by_question["unreadable"]["finding"] == "readable"
     wrong = await admin.run("why", "orders", "--offset", "3")
     assert wrong.code in {1, 2}
     assert "PARTITION" in wrong.err

@@ -15,6 +15,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import ActiveSegment
 from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
@@ -62,6 +63,29 @@ async def test_only_rolled_and_stable_segments_are_copied(world: TaskWorld) -> N
     assert (answer.start_offset, answer.end_offset) == (200, 299)
     log.log_start_offset = 100
     assert await reason(world, LOCAL, 10) is WhyReason.BELOW_LOG_START
+
+
+@pytest.mark.parametrize(
+    ("roll_after_ms", "idle_ms", "by_time"),
+    [
+        (7_200_000, None, "with the first record after 2h0m from now (segment.ms)"),
+        (-1, 90_000, "with the next record (segment.ms), or in 1m30s even if no record arrives"),
+        (7_200_000, -1, "at the broker's next check even if no record arrives"),
+    ],
+)
+async def test_the_active_segment_says_when_it_rolls(
+    world: TaskWorld, roll_after_ms: int, idle_ms: int | None, by_time: str
+) -> None:
+    log, now_ms = rolled(world), world.clock.now_ms()
+    log.log_end_offset += 5
+    log.active_segment = ActiveSegment(
+        size_bytes=2048,
+        max_bytes=1 << 30,
+        roll_after_ms=now_ms + roll_after_ms,
+        idle_roll_at_ms=idle_ms and now_ms + idle_ms,
+    )
+    [answer] = await why(world, LOCAL, 302)
+    assert answer.text.endswith(f"rolls at 1.0 GiB (segment.bytes; it has 2.0 KiB), or {by_time}")
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.local_log import ActiveSegment, LogDescription
 from aquifer_core.remote_log.partition_role import TopicConfig
+from aquifer_core.text.amounts import as_bytes, as_duration
 
 from aquifer_manager.domain.explain.evidence import (
     Evidence,
@@ -132,6 +133,10 @@ def _not_to_be_copied(
     config = evidence.config
     if segment.active:
         text = "it is the active segment; only rolled segments are copied"
+        if log.active_segment is not None:
+            text += f". {_when_it_rolls(log.active_segment, evidence.now_ms)}"
+        elif segment.end_offset < segment.start_offset:
+            text = "the active segment is empty; it rolls only after it has records"
         return _explanation(segment, WhyReason.ACTIVE_SEGMENT, text)
     if config is not None and config.remote_log_copy_disable:
         return _explanation(segment, WhyReason.COPY_DISABLED, "remote.log.copy.disable is true")
@@ -142,6 +147,23 @@ def _not_to_be_copied(
         text = f"the last stable offset is {log.last_stable_offset}, high watermark {log.high_watermark}"
         return _explanation(segment, WhyReason.NOT_STABLE, text)
     return None
+
+
+def _when_it_rolls(active: ActiveSegment, now_ms: int) -> str:
+    size = f"at {as_bytes(active.max_bytes)} (segment.bytes; it has {as_bytes(active.size_bytes)})"
+    ways = [size]
+    idle_ms = active.idle_roll_at_ms
+    if idle_ms is None or active.roll_after_ms < idle_ms:
+        wait_ms = active.roll_after_ms - now_ms
+        record = (
+            f"first record after {as_duration(wait_ms)} from now" if wait_ms > 0 else "next record"
+        )
+        ways.append(f"with the {record} (segment.ms)")
+    if idle_ms is not None:
+        wait_ms = idle_ms - now_ms
+        when = f"in {as_duration(wait_ms)}" if wait_ms > 0 else "at the broker's next check"
+        ways.append(f"{when} even if no record arrives")
+    return f"It rolls {', or '.join(ways)}"
 
 
 def _fenced(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
