@@ -1,0 +1,199 @@
+"""`aquifer cost`: what each topic costs a month, and what it would cost as another kind."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.errors import InvalidRequestError
+from rich.text import Text
+
+from aquifer_admin.cluster import topic_in
+from aquifer_admin.command import command
+from aquifer_admin.connection import Session
+from aquifer_admin.costs.extents import read_extents
+from aquifer_admin.costs.model import Assumptions, Bill, Costs, TopicCost, estimate_costs
+from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
+from aquifer_admin.documents import Document
+from aquifer_admin.render import (
+    Column,
+    Report,
+    as_bytes,
+    as_count,
+    as_duration,
+    as_money,
+    sentences,
+    stacked,
+    table,
+)
+
+_MOST_ASSUMED: Final = 10_000
+
+_TOPIC: Final = Column(key="topic", header="TOPIC")
+_MEASURED: Final = (
+    _TOPIC,
+    Column(key="kind", header="KIND"),
+    Column(key="disk_bytes", header="ON DISKS", show=as_bytes, justify="right"),
+    Column(key="wal_bytes", header="IN WAL FILES", show=as_bytes, justify="right"),
+    Column(key="remote_bytes", header="IN SEGMENTS", show=as_bytes, justify="right"),
+    Column(key="remote_segments", header="SEGMENTS", show=as_count, justify="right"),
+)
+_ESTIMATED: Final = (
+    _TOPIC,
+    Column(
+        key="write_bytes_per_s",
+        header="WRITE RATE",
+        show=lambda rate: "-" if rate is None else f"{as_bytes(round(rate))}/s",
+        justify="right",
+    ),
+    Column(key="window_ms", header="AVERAGED OVER", show=as_duration, justify="right"),
+    Column(key="puts", header="PUTS", show=as_count, justify="right"),
+    Column(key="gets", header="GETS", show=as_count, justify="right"),
+    Column(key="cross_zone_bytes", header="BETWEEN ZONES", show=as_bytes, justify="right"),
+)
+_PRICED: Final = {
+    "disk_cost": "DISKS",
+    "store_cost": "BUCKET",
+    "request_cost": "REQUESTS",
+    "traffic_cost": "TRAFFIC",
+    "total_cost": "TOTAL",
+}
+_ALTERNATIVES: Final = ("untiered", "tiered", "diskless")
+_COSTS: Final = (
+    _TOPIC,
+    *(
+        Column(key=key, header=header, show=as_money, justify="right")
+        for key, header in (
+            _PRICED | {each: f"IF {each.upper()}" for each in _ALTERNATIVES}
+        ).items()
+    ),
+)
+
+
+def add_to(app: typer.Typer) -> None:
+    """Registers the command."""
+    command(app, "cost")(cost)
+
+
+async def cost(
+    session: Session,
+    topics: Annotated[
+        list[str] | None, typer.Argument(metavar="[TOPIC...]", help="Default: all topics.")
+    ] = None,
+    *,
+    price_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--prices", envvar=PRICES_VARIABLE, metavar="FILE", help="Your prices, in TOML or JSON."
+        ),
+    ] = None,
+    print_prices: Annotated[
+        bool, typer.Option("--print-prices", help="Only print the prices, as a file to edit.")
+    ] = False,
+    consumers: Annotated[
+        int, typer.Option(min=0, max=_MOST_ASSUMED, help="How many times each record is read.")
+    ] = 1,
+    zones: Annotated[
+        int | None,
+        typer.Option(
+            min=1, max=_MOST_ASSUMED, help="Price as if in this many zones; default: broker.rack."
+        ),
+    ] = None,
+) -> Report:
+    """Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless."""
+    try:
+        prices = load_prices(price_file)
+    except InvalidRequestError as error:
+        raise typer.BadParameter(error.message) from error
+    if print_prices:
+        return Report(document=asdict(prices), body=Text(prices.as_toml()))
+    extents = await read_extents(session)
+    for name in sorted(set(topics or ()) - {each.name for each in extents.topics}):
+        topic_in(extents.snapshot, name)
+    assumptions = Assumptions(consumers=consumers, zones=zones)
+    costs = estimate_costs(extents, prices, assumptions, only=topics or None)
+    document: Document = {
+        "prices": asdict(prices),
+        "total_cost": _rounded(costs.total_cost),
+        "topics": [_document(each) for each in costs.topics],
+        "assumptions": list(costs.assumed),
+        "notices": list(costs.notices),
+    }
+    rows = _rows(costs, document["topics"])
+    title = f"Estimated cost, {prices.currency} a month"
+    body = stacked(
+        table("Measured: stored now", _MEASURED, rows),
+        table("Estimated: requests and traffic a month", _ESTIMATED, rows),
+        table(title, _COSTS, rows + [_total(rows)] * (len(rows) > 1)),
+        sentences([*costs.notices, _prices_text(costs, price_file), *costs.assumed]),
+    )
+    return Report(document=document, body=body if rows else stacked("Topics: none"))
+
+
+def _document(priced: TopicCost) -> Document:
+    topic = priced.extents
+    estimated = {
+        "write_bytes_per_s": round(priced.write_bytes_per_s, 1),
+        "window_ms": priced.window_ms,
+        "current": _bill(priced.current),
+        **{each: _bill(getattr(priced, each)) for each in _ALTERNATIVES},
+    }
+    return {
+        "topic": topic.name,
+        "topic_id": topic.topic_id,
+        "kind": topic.kind.value,
+        "apache_kafka": topic.is_apache_kafka,
+        "measured": {
+            "disk_bytes": topic.disk_bytes,
+            "wal_bytes": topic.wal_bytes,
+            "remote_bytes": topic.remote_bytes,
+            "remote_segments": topic.remote_segments,
+        },
+        "estimated": estimated if priced.is_known else None,
+    }
+
+
+def _bill(bill: Bill | None) -> Document | None:
+    if bill is None:
+        return None
+    return asdict(bill) | {key: _rounded(getattr(bill, key)) for key in _PRICED}
+
+
+def _rounded(amount: float) -> float:
+    """To nine significant digits, which hides the noise of floating point and keeps tiny amounts."""
+    return float(f"{amount:.9g}")
+
+
+def _rows(costs: Costs, documents: Sequence[Document]) -> list[Document]:
+    rows = []
+    for priced, each in zip(costs.topics, documents, strict=True):
+        row: Document = dict.fromkeys(column.key for column in (*_ESTIMATED, *_COSTS))
+        if estimated := each["estimated"]:
+            row |= estimated | estimated["current"]
+            row |= {key: estimated[key] and estimated[key]["total_cost"] for key in _ALTERNATIVES}
+        row |= each["measured"] | {"topic": each["topic"], "kind": each["kind"]}
+        if priced.extents.is_apache_kafka:
+            row["topic"] += " (Apache Kafka)"
+        rows.append(row)
+    return rows
+
+
+def _total(rows: Sequence[Document]) -> Document:
+    """A topic that cannot have a kind counts as it is."""
+    known = [row for row in rows if row["total_cost"] is not None]
+    return {"topic": "(all)"} | {
+        key: sum(row["total_cost"] if row[key] is None else row[key] for row in known)
+        for key in (*_PRICED, *_ALTERNATIVES)
+    }
+
+
+def _prices_text(costs: Costs, path: Path | None) -> str:
+    prices = costs.prices
+    source = "Default prices (--prices)" if path is None else f"Prices of {path}"
+    return (
+        f"{source}, in {prices.currency}: {prices.disk_per_gib_month:g} per GiB-month of disk,"
+        f" {prices.store_per_gib_month:g} per GiB-month in the bucket, {prices.per_1000_puts:g} per 1,000 PUTs,"
+        f" {prices.per_1000_gets:g} per 1,000 GETs, {prices.cross_zone_per_gib:g} per GiB between zones."
+        " Machines, PostgreSQL, free disk space and cold reads are not included."
+    )

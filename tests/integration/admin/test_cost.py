@@ -1,0 +1,123 @@
+"""`cost`, and the sizes and roll times of other commands, against real brokers and services."""
+
+import re
+import uuid
+
+import psycopg
+from aquifer_admin.cluster import read_snapshot
+from aquifer_admin.connection import ConnectionOptions, Role, Session
+from aquifer_admin.costs import sources
+from aquifer_admin.costs.extents import Extent, read_extents
+from fixtures.clients.kafka_clients import in_thread, produce
+from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
+
+KINDS = {
+    "untiered": (),
+    "tiered": ("--tiered", "--config=segment.bytes=64KiB", "--config=local.retention.ms=1h"),
+    "diskless": ("--diskless",),
+    "coordinated": ("--diskless-mode=coordinator",),
+}
+VALUES = [b"v" * 1000] * 200
+
+
+def session_of(metadata):
+    options = ConnectionOptions(metadata=(metadata,), manager=(), storage=(), timeout_s=60)
+    return Session(options)
+
+
+async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated_cluster, tmp_path):
+    cluster = coordinated_cluster
+    admin = AdminCommand(**cluster._endpoints)
+    for name, options in KINDS.items():
+        await admin.json("topics", "create", name, "--replication-factor=2", *options)
+        await in_thread(
+            lambda name=name: produce(cluster.bootstrap, name, VALUES, batch_size=20_000)
+        )
+
+    def file_bytes(pattern):
+        return sum(each.stat().st_size for each in cluster.root.glob(pattern))
+
+    async with session_of(admin.metadata) as session:
+
+        async def settled():
+            found = {each.name: each for each in (await read_extents(session)).topics}
+            active = cluster.any.services.logs.get("tiered", 0).active_base_offset
+            assert found["tiered"].partitions[0].bucket.end_offset == active > 0
+            assert found["coordinated"].partitions[0].wal[:2] == (0, 200)
+            assert found["diskless"].partitions[0].wal[:2] == (0, 200)
+            assert found["untiered"].disk_bytes == file_bytes("broker-*/*/untiered-0/*.log")
+            assert found["tiered"].disk_bytes == file_bytes("broker-*/*/tiered-0/*.log")
+            assert sum(each.disk_bytes for each in found.values()) == file_bytes(
+                "broker-*/**/*.log"
+            )
+            return found
+
+        found = await eventually(settled, timeout_s=90)
+        limits = (await read_extents(session, "diskless")).wal_limits
+    for each in found.values():
+        assert 200_000 < each.partitions[0].retained_bytes < 220_000
+        assert each.partitions[0].growth.records == 200
+    assert all(
+        found[name].partitions[0].log.records_per_batch >= 1 for name in ("diskless", "coordinated")
+    )
+
+    assert [each.puts_per_second for each in limits] == [50, 50]
+
+    (tmp_path / "prices").write_text(f"disk_per_gib_month = {2**30}")
+    document = await admin.json("cost", "--prices", str(tmp_path / "prices"))
+    rows = {each["kind"]: each for each in document["topics"]}
+    assert rows["untiered"]["estimated"]["current"]["disk_cost"] == found["untiered"].disk_bytes
+    assert rows["tiered"]["measured"]["remote_bytes"] == found["tiered"].remote_bytes
+    listed = (await admin.json("topics", "list", "--sizes"))["topics"]
+    assert {each["topic"]: each["wal_bytes"] for each in listed if "wal_bytes" in each} == {
+        name: found[name].partitions[0].retained_bytes for name in ("coordinated", "diskless")
+    }
+    for line, expected in {
+        "cost": r"coordinated +coordinated .* \d{3}\.\d KiB +0 B",
+        "topics describe diskless": r"WAL BYTES +\d{3}\.\d KiB",
+        "why diskless": r"rolls at 1.0 GiB .* or in \d+m\d+s even if",
+        "why tiered": r"rolls at 64.0 KiB .* or in \d+m\d+s even if",
+        "partitions list": r"LOG END .* tiered 0 ",
+        "segments list tiered": r"COPY_SEGMENT_FINISHED +\d{4}-",
+    }.items():
+        shown = await admin.run(*line.split())
+        assert re.search(expected, " ".join(shown.out.split())), shown
+        assert max(map(len, shown.out.splitlines())) <= 120
+    assert "does not exist" in (await admin.run("cost", "missing")).err
+
+    await cluster.stop(2)
+    document = await admin.json("cost", "untiered")
+    assert document["notices"] == ["Broker 2 is not counted: it is down; see `aquifer status`."]
+    assert document["topics"][0]["measured"]["disk_bytes"] == found["untiered"].disk_bytes // 2
+
+
+async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_server, metadata_dsn):
+    """Each partition has two finished segments and one that is being copied."""
+    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+        for topic, partitions in (("large", 1001), ("small", 2)):
+            values = {"id": uuid.uuid4(), "topic": topic, "last": partitions - 1}
+            await connection.execute(
+                "INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)"
+                " SELECT %(id)s, p, %(topic)s, 0, 1 FROM generate_series(0, %(last)s::int) p",
+                values,
+            )
+            await connection.execute(
+                "INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,"
+                " max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,"
+                " txn_index_empty, version, created_at_ms, updated_at_ms)"
+                " SELECT gen_random_uuid(), %(id)s, p, 10 * s, 10 * s + 9, 1, p - 1, 77, 100 * s, (s < 3)::int,"
+                " '{0}', ARRAY[10 * s], true, s, 0, 0 FROM generate_series(0, %(last)s::int) p, generate_series(1, 3) s",
+                values,
+            )
+    async with session_of(f"127.0.0.1:{metadata_server.port}") as session:
+        large, small = (await read_extents(session)).topics
+        assert [each.partition for each in large.partitions] == list(range(1001))
+        assert {each.bucket for each in large.partitions} == {Extent(10, 30, 300)}
+        assert [tuple(each.growth) for each in small.partitions] == [(77, 10, 200), (0, 10, 200)]
+        assert (await read_extents(session, "small")).topics == [small]
+
+        peer = session.peer(Role.METADATA)
+        snapshot = await read_snapshot(peer)
+        for_older_service = await sources._add_up_listings(peer, snapshot, "small")
+        assert for_older_service == await sources.read_remote_usage(session, snapshot, "small")

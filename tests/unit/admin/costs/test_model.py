@@ -1,0 +1,177 @@
+"""Extents and bills from given answers; the expected figures follow from the formulas in docs/cost.md."""
+
+import pytest
+from aquifer.broker.v1.broker_log_service_pb2 import LogUsage
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
+from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
+from aquifer_admin.costs.extents import Extent, combine
+from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, MONTH_S, Assumptions, estimate_costs
+from aquifer_admin.costs.sources import BrokerUsage
+from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
+
+MIB, GIB = 2**20, 2**30
+NOW_MS = 1_800_000_000_000
+AGE_S = 102_400
+"""At 1 MiB/s, a topic gains 100 GiB in this time. A record has 1 KiB."""
+RECORDS_PER_GIB = 2**20
+TIERED = {"remote.storage.enable": "true"}
+DISKLESS = TIERED | {"diskless.enable": "true"}
+
+
+def log(local_gib=100, tiered_gib=0, **more):
+    start = (100 - local_gib) * RECORDS_PER_GIB
+    values = {
+        "local_log_start_offset": start,
+        "log_end_offset": 100 * RECORDS_PER_GIB,
+        "highest_remote_offset": tiered_gib * RECORDS_PER_GIB - 1,
+        "disk_bytes": local_gib * GIB,
+        "local_only_bytes": (100 - tiered_gib) * GIB,
+        "growth": {
+            "since_ms": NOW_MS - AGE_S * 10 * local_gib,
+            "start_offset": start,
+            "size_bytes": local_gib * GIB,
+        },
+        "segment_bytes": GIB,
+        "segment_ms": 604_800_000,
+    }
+    return LogUsage(**values | more)
+
+
+def segments(topic, count):
+    return RemoteUsage(
+        partition={"topic_id": topic, "topic": topic},
+        segments=count,
+        size_bytes=count * GIB,
+        end_offset=count * RECORDS_PER_GIB,
+        first_size_bytes=GIB,
+        first_end_offset=RECORDS_PER_GIB,
+        first_timestamp_ms=NOW_MS - AGE_S * 990,
+    )
+
+
+def extents(topics, remote=(), racks="abc", down=()):
+    """`topics`: the configs of each, and the log that its three replicas report."""
+    snapshot = ClusterSnapshot(
+        brokers=[
+            {"broker_id": n, "rack": rack.strip(), "alive": True} for n, rack in enumerate(racks)
+        ],
+        topics=[
+            {
+                "name": name,
+                "topic_id": name,
+                "configs": configs,
+                "partitions": [{"replicas": [0, 1, 2]}],
+            }
+            for name, (configs, _) in topics.items()
+        ],
+    )
+    logs = {(name, 0): each for name, (_, each) in topics.items()}
+    brokers = [
+        BrokerUsage(broker_id=n, problem="it is down")
+        if n in down
+        else BrokerUsage(broker_id=n, logs=logs)
+        for n in range(len(racks))
+    ]
+    return combine(snapshot, snapshot.topics, remote, brokers)
+
+
+def priced(found, **assumed):
+    costs = estimate_costs(found, assumptions=Assumptions(**assumed), now_ms=NOW_MS)
+    return {each.extents.name: each for each in costs.topics}
+
+
+def test_an_untiered_topic_pays_for_replicas_and_traffic():
+    topic = priced(extents({"t": ({}, log())}))["t"]
+    assert (topic.write_bytes_per_s, topic.window_ms) == (MIB, AGE_S * 1000)
+    bill = topic.current
+    assert bill == topic.untiered
+    assert (bill.disk_bytes, bill.store_bytes, bill.puts) == (300 * GIB, 0, 0)
+    assert bill.cross_zone_bytes == pytest.approx(MIB * MONTH_S * (2 + 2 / 3 + 2 / 3))
+    assert bill.total_cost == pytest.approx(24 + 171.09375)
+    assert (topic.tiered.disk_bytes, topic.tiered.store_bytes) == (3 * 3600 * MIB, 100 * GIB)
+    assert topic.diskless.gets == 12 * 3 * MONTH_S
+    assert topic.diskless.puts == pytest.approx((12 + (5 + 600 / 32) / 600) * MONTH_S)
+
+
+def test_a_tiered_topic_counts_each_record_once_in_its_alternatives():
+    topic = priced(extents({"t": (TIERED, log(10, 98))}, [segments("t", 98)]))["t"]
+    assert topic.write_bytes_per_s == pytest.approx(MIB)
+    assert (topic.current.disk_bytes, topic.current.store_bytes) == (30 * GIB, 98 * GIB)
+    assert topic.current.puts == pytest.approx(37 * MONTH_S / 1024, abs=1)
+    assert (topic.untiered.disk_bytes, topic.diskless.store_bytes) == (300 * GIB, 100 * GIB)
+
+
+def test_copies_that_a_restarted_broker_has_not_heard_of_count_once():
+    unaware = log(10, highest_remote_offset=-1, local_only_bytes=10 * GIB)
+    [topic] = extents({"t": (TIERED, unaware)}, [segments("t", 98)]).topics
+    assert topic.partitions[0].retained_bytes == 100 * GIB
+
+
+@pytest.mark.parametrize(
+    ("racks", "assumed", "crossings"),
+    [
+        ("   ", {}, 0),
+        ("aab", {}, 1 + 2 / 2),
+        ("   ", {"zones": 3}, 2 + 2 * 2 / 3),
+        ("abc", {"zones": 1}, 0),
+        ("abc", {"consumers": 5}, 2 + 6 * 2 / 3),
+    ],
+)
+def test_traffic_follows_zones_and_consumers(racks, assumed, crossings):
+    topic = priced(extents({"t": ({}, log())}, racks=racks), **assumed)["t"]
+    assert topic.current.cross_zone_bytes == pytest.approx(crossings * MIB * MONTH_S)
+
+
+def test_diskless_topics_share_their_uploads_and_an_idle_one_pays_for_none():
+    topics = {"a": (DISKLESS, log()), "b": (DISKLESS, log()), "classic": ({}, log())}
+    topics["coordinated"] = (DISKLESS | {"diskless.mode": "coordinator"}, log())
+    topics["idle"] = (DISKLESS, LogUsage(segment_bytes=GIB, segment_ms=1))
+    costs = priced(extents(topics))
+    files = {name: each.diskless.gets / 3 / MONTH_S for name, each in costs.items()}
+    assert files == {"a": 6, "b": 6, "classic": 4, "coordinated": 12, "idle": 0}
+    assert costs["coordinated"].current.puts - costs["a"].current.puts == 7 * MONTH_S
+    assert costs["idle"].current.total_cost == 0
+
+
+def test_few_batches_need_few_uploads():
+    wal = {"start_offset": 0, "end_offset": 10_240, "size_bytes": 10 * MIB}
+    topic = priced(extents({"t": (DISKLESS, log(wal=wal, records_per_batch=1024))}))["t"]
+    assert (topic.current.gets, topic.current.store_bytes) == (3 * MONTH_S, 10 * MIB)
+
+
+def test_a_compacted_topic_has_no_alternative():
+    topic = priced(extents({"t": ({"cleanup.policy": "compact"}, log())}))["t"]
+    assert (topic.tiered, topic.diskless) == (None, None)
+
+
+def test_segments_of_an_unknown_topic_are_apache_kafkas():
+    found = extents({}, [segments("kafka", 100), segments("deleted", 0)])
+    [topic] = found.topics
+    assert (topic.is_apache_kafka, topic.disk_bytes, topic.wal_bytes) == (True, None, 0)
+    assert topic.partitions[0].bucket == Extent(0, 100 * RECORDS_PER_GIB, 100 * GIB)
+    cost = priced(found)["kafka"]
+    assert (cost.write_bytes_per_s, cost.untiered.disk_bytes) == (MIB, 300 * GIB)
+
+
+def test_a_silent_broker_is_named_and_never_counted_as_empty():
+    found = extents({"t": (DISKLESS, log())}, down=[0])
+    assert found.notices == ["Broker 0 is not counted: it is down."]
+    assert found.topics[0].disk_bytes == 200 * GIB
+    found = extents({"t": (DISKLESS, log())}, down=[0, 1, 2])
+    assert (found.topics[0].disk_bytes, found.topics[0].wal_bytes) == (None, None)
+    assert not priced(found)["t"].is_known
+
+
+def test_with_the_metadata_topic_the_size_of_segments_is_estimated():
+    found = extents({"t": (TIERED, log(10, 98)), "metadata": ({STATE_CONFIG: "active"}, log())})
+    topic = priced(found)["t"]
+    assert topic.extents.partitions[0].bucket == Extent(0, 98 * RECORDS_PER_GIB, None)
+    assert (topic.extents.remote_bytes, topic.current.store_bytes) == (None, 98 * GIB)
+
+
+def test_the_default_limits_are_the_brokers():
+    defaults = {each.name: each.default for each in BROKER_DEFINITIONS}
+    assert DEFAULT_WAL_LIMITS.puts_per_second == defaults["diskless.wal.puts.per.second"]
+    assert DEFAULT_WAL_LIMITS.file_bytes == defaults["diskless.wal.file.bytes"]
+    assert DEFAULT_WAL_LIMITS.segment_ms == defaults["diskless.segment.ms"]
