@@ -10,6 +10,7 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin.commands import (
     access,
+    cost,
     keys,
     metadata,
     partitions,
@@ -40,6 +41,7 @@ app.add_typer(metadata.app, name="metadata")
 status.add_to(app)
 scrub.add_to(app)
 why.add_to(app)
+cost.add_to(app)
 wal.add_to(app)
 
 

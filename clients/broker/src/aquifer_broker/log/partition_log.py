@@ -48,6 +48,7 @@ from aquifer_broker.log.segments.export import describe_rolled_segments, export_
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.segments.timestamp_lookup import find_by_timestamp, find_max_timestamp
 from aquifer_broker.log.state import LogState
+from aquifer_broker.log.usage import LogUsage
 from aquifer_broker.log.values import (
     ActiveProducer,
     AppendInfo,
@@ -85,6 +86,7 @@ class PartitionLog:
         self._state = state
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
         self.diskless = DisklessLog(state, self._guard)
+        self.usage = LogUsage(state)
         self.checked_epoch = -1
         self._waiters = LogWaiters()
         self._resources = resources

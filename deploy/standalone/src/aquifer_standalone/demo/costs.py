@@ -6,17 +6,15 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from aquifer_admin.costs.prices import DEFAULT_PRICES
 from rich.table import Table
 
 from aquifer_standalone.demo.traffic import Outcome
 
-_USD_PER_CROSS_ZONE_GIB: Final = 0.02
-_USD_PER_1000_PUTS: Final = 0.005
-_USD_PER_1000_GETS: Final = 0.0004
-
 ASSUMPTIONS: Final = (
-    f"Assumed prices: ${_USD_PER_CROSS_ZONE_GIB} per GiB across zones, ${_USD_PER_1000_PUTS} per 1,000"
-    f" PUTs, ${_USD_PER_1000_GETS} per 1,000 GETs. Costs are scaled from this run; at a lower produce"
+    f"Assumed prices: ${DEFAULT_PRICES.cross_zone_per_gib} per GiB across zones,"
+    f" ${DEFAULT_PRICES.per_1000_puts} per 1,000"
+    f" PUTs, ${DEFAULT_PRICES.per_1000_gets} per 1,000 GETs. Costs are scaled from this run; at a lower produce"
     " rate, requests cost more per TiB. All traffic of brokers with the coordinator counts as"
     " cross-zone. Machines, disks, stored bytes, tiering and traffic to the metadata and manager services"
     " are not included."
@@ -34,17 +32,14 @@ class Measurement:
     @property
     def network_usd_per_tib(self) -> float:
         """Cost of cross-zone traffic."""
-        gib = sum(self.traffic[each] for each in ("brokers", "clients", "coordinator")) / 2**30
-        return self._per_tib(gib * _USD_PER_CROSS_ZONE_GIB)
+        size_bytes = sum(self.traffic[each] for each in ("brokers", "clients", "coordinator"))
+        return self._per_tib(DEFAULT_PRICES.of_traffic(size_bytes))
 
     @property
     def requests_usd_per_tib(self) -> float:
         """Cost of requests for WAL files and for the journal's mirror."""
-        puts, gets = (
-            (self.traffic["PUT"] + self.traffic["mirror"]) / 1000,
-            self.traffic["GET"] / 1000,
-        )
-        return self._per_tib(puts * _USD_PER_1000_PUTS + gets * _USD_PER_1000_GETS)
+        puts, gets = self.traffic["PUT"] + self.traffic["mirror"], self.traffic["GET"]
+        return self._per_tib(DEFAULT_PRICES.of_requests(puts=puts, gets=gets))
 
     def _per_tib(self, usd: float) -> float:
         return usd * 2**40 / self.produced.size_bytes

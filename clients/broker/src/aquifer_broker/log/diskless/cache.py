@@ -89,6 +89,11 @@ class SegmentCache:
                 remedy="free space in this log dir; until then records are read from the store",
             )
 
+    def file_bytes_of(self, source: DisklessSegment) -> int:
+        """The part of `size_bytes` that holds a segment's batches."""
+        runs = self._runs.get(source, ())
+        return sum(self._files[run].size_bytes for run in runs if run in self._files)
+
     def missing(self, source: DisklessSegment, batches: range) -> range:
         """The first gap within a range; empty if all of it is cached."""
         start = batches.start

@@ -152,6 +152,11 @@ class LogSegment:
             or self._index_is_full()
         )
 
+    def roll_after_ms(self, config: LogConfig) -> int:
+        """The time after which `must_roll` holds by age."""
+        started_ms = self.created_ms if self.first_timestamp_ms is None else self.first_timestamp_ms
+        return started_ms + config.segment_ms - self._roll_jitter_ms
+
     def append(
         self, pieces: Sequence[Buffer], batches: Sequence[AppendedBatch], size_bytes: int
     ) -> None:
