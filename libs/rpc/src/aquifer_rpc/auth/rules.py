@@ -188,10 +188,10 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.GroupLagService": {"SummarizeGroupLag": Rule(_BROKER)},
     "aquifer.metadata.v1.GroupStateService": {
-        "ListGroupStates": Rule(_BROKER),
+        "ListGroupStates": Rule(_BROKER | _OPERATOR | _VIEWER),
         "GetGroupState": Rule(_BROKER),
         "PutGroupState": Rule(_BROKER),
-        "ListShareStates": Rule(_BROKER),
+        "ListShareStates": Rule(_BROKER | _OPERATOR | _VIEWER),
         "ResetShareStates": Rule(_BROKER, audited=True),
         "ClaimShareState": Rule(_BROKER),
         "WriteShareState": Rule(_BROKER),

@@ -1,0 +1,1 @@
+"""Records and groups, through the Kafka listeners of broker nodes or Apache Kafka."""

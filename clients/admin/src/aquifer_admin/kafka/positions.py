@@ -1,0 +1,115 @@
+"""Where groups stand in a topic of the broker nodes, from the metadata service.
+
+A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
+
+from aquifer_admin.cluster import in_parallel
+from aquifer_admin.connection import Peer
+
+_PAGE_SIZE: Final = 1_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Position:
+    """A group's place in a partition.
+
+    Attributes:
+        offset: the committed offset, or a share group's start offset.
+        completed: records from `offset` on that a share group has finished.
+    """
+
+    group: str
+    topic: str
+    partition: int
+    offset: int
+    is_share: bool = False
+    completed: int = 0
+
+    def lag(self, end_offset: int) -> int:
+        """Offsets up to a high watermark that the group has yet to process."""
+        return max(0, end_offset - self.offset - self.completed)
+
+
+async def topic_positions(metadata: Peer, topic: cluster_pb2.Topic) -> list[Position]:
+    """The positions of all classic, consumer and share groups, by group and partition."""
+    cluster = ClusterMetadataServiceStub(metadata.channel)
+    states = GroupStateServiceStub(metadata.channel)
+    committing = await _group_ids(metadata, cluster.ListGroups, cluster_pb2.ListGroupsRequest)
+    stored = await _group_ids(metadata, states.ListGroupStates, state_pb2.ListGroupStatesRequest)
+    # A share group commits no offsets.
+    found = await in_parallel(
+        (_committed if group in committing else _shared)(metadata, group, topic)
+        for group in sorted(committing | stored)
+    )
+    return [position for positions in found for position in positions]
+
+
+async def _group_ids(metadata: Peer, method: Any, request: Callable[..., Any]) -> set[str]:
+    found: list[str] = []
+    while True:
+        after = found[-1] if found else ""
+        page = await metadata.ask(method, request(page_size=_PAGE_SIZE, after=after))
+        found += page.group_ids
+        if not page.has_more:
+            return set(found)
+
+
+async def _committed(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> list[Position]:
+    stub = ClusterMetadataServiceStub(metadata.channel)
+    found: list[Position] = []
+    while True:
+        request = cluster_pb2.FetchOffsetsRequest(
+            group_id=group,
+            page_size=min(_PAGE_SIZE, len(topic.partitions) + 1),
+            after=cluster_pb2.TopicPartition(
+                topic=topic.name, partition=found[-1].partition if found else -1
+            ),
+        )
+        page = await metadata.ask(stub.FetchOffsets, request)
+        found += (
+            Position(group=group, topic=topic.name, partition=each.partition, offset=each.offset)
+            for each in page.offsets
+            if each.topic == topic.name
+        )
+        if not page.has_more or page.offsets[-1].topic != topic.name:
+            return [each for each in found if each.offset >= 0]
+
+
+async def _shared(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> list[Position]:
+    stub = GroupStateServiceStub(metadata.channel)
+    found: list[Position] = []
+    after = None
+    while True:
+        request = state_pb2.ListShareStatesRequest(
+            group_id=group, page_size=_PAGE_SIZE, after=after
+        )
+        page = await metadata.ask(stub.ListShareStates, request)
+        found += (
+            Position(
+                group=group,
+                topic=topic.name,
+                partition=state.partition,
+                offset=state.start_offset,
+                is_share=True,
+                completed=sum(
+                    each.last_offset - each.first_offset + 1
+                    for each in state.ranges
+                    if each.complete
+                ),
+            )
+            for state in page.states
+            if state.topic_id == topic.topic_id and state.start_offset >= 0
+        )
+        if not page.has_more:
+            return found
+        last = page.states[-1]
+        after = state_pb2.ShareState(topic_id=last.topic_id, partition=last.partition)
