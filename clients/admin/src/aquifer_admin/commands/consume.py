@@ -1,0 +1,211 @@
+"""`aquifer consume`: prints the records of a topic."""
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from aquifer_core.text.escaping import shortened
+
+from aquifer_admin.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.command import command
+from aquifer_admin.connection import Session
+from aquifer_admin.kafka.cluster import LATEST, KafkaCluster, connect, group_subject
+from aquifer_admin.kafka.consuming import Reader, Start, find_ranges
+from aquifer_admin.kafka.groups import SHARE, Group, new_group, read_groups, write_offsets
+from aquifer_admin.kafka.options import (
+    BootstrapOption,
+    ConfigOption,
+    PropertyOption,
+    TopicArgument,
+    at_most_one,
+    separator_bytes,
+)
+from aquifer_admin.kafka.printing import RecordFormat, RecordPrinter
+from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.moments import moment_ms
+from aquifer_admin.render import Report, print_error, progress_by_count
+
+_COMMIT_S: Final = 2.0
+
+
+class _Commits:
+    """Commits a group's offsets after their records are printed. Does nothing without a group."""
+
+    def __init__(self, cluster: KafkaCluster, group: Group | None, topic: str) -> None:
+        self._cluster = cluster
+        self._group = group
+        self._topic = topic
+        self._pending: dict[int, int] = {}
+        self._committed_at = time.monotonic()
+
+    async def note(self, positions: Mapping[int, int]) -> None:
+        """Commits now and then. An outage postpones the commit."""
+        self._pending |= positions
+        if time.monotonic() - self._committed_at > _COMMIT_S:
+            with suppress(UnavailableError):
+                await self.commit()
+            self._committed_at = time.monotonic()
+
+    async def commit(self) -> None:
+        if self._group and self._pending:
+            offsets = {(self._topic, number): at for number, at in self._pending.items()}
+            await write_offsets(self._cluster, self._group, offsets)
+        self._pending.clear()
+
+
+def add_to(app: typer.Typer) -> None:
+    """Registers the command."""
+    command(app, "consume")(consume)
+
+
+async def consume(
+    session: Session,
+    context: typer.Context,
+    topic: TopicArgument,
+    *,
+    partition: Annotated[
+        list[int] | None, typer.Option(min=0, max=MAX_INT32, help="Repeatable. Default: all.")
+    ] = None,
+    from_beginning: Annotated[
+        bool, typer.Option("--from-beginning", help="Start at the log start; the default.")
+    ] = False,
+    offset: Annotated[
+        str | None,
+        typer.Option(
+            metavar="N|-N|earliest|latest",
+            help="Start here in each partition; -N is N before the end.",
+        ),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(metavar="TIME", help="Start at a time: 2027-03-01T12:00:00Z, or 2h ago."),
+    ] = None,
+    group: Annotated[
+        str | None, typer.Option(help="Resume at this group's offsets, and commit what is printed.")
+    ] = None,
+    count: Annotated[
+        int | None, typer.Option("--count", "-n", min=0, help="End after this many records.")
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Wait for new records at the log end.")
+    ] = False,
+    uncommitted: Annotated[
+        bool, typer.Option("--uncommitted", help="Include open and aborted transactions.")
+    ] = False,
+    keys: Annotated[bool, typer.Option("--keys", help="Print the key and a tab first.")] = False,
+    key_separator: Annotated[
+        str | None, typer.Option(help="Print the key and this text first.")
+    ] = None,
+    offsets: Annotated[
+        bool, typer.Option("--show-offsets", help="Print partition, offset and time first.")
+    ] = False,
+    bootstrap: BootstrapOption = None,
+    command_config: ConfigOption = None,
+    kafka_property: PropertyOption = None,
+) -> Report:
+    """Print a topic's records, one per line, up to the log end. With --json, each line is an object.
+
+    Records are in order within a partition. A terminal shows control characters as escapes.
+    """
+    at_most_one({"--offset": offset, "--since": since, "--from-beginning": from_beginning})
+    at_most_one({"--offset": offset, "--since": since, "--group": group})
+    start = Start(timestamp_ms=max(0, moment_ms(since))) if since is not None else _start(offset)
+    layout = RecordFormat(
+        as_json=context.params["as_json"],
+        key_separator=separator_bytes(key_separator) or (b"\t" if keys else None),
+        offsets=offsets,
+    )
+    settings = ClientSettings.read(bootstrap, command_config, kafka_property)
+    printer = RecordPrinter(layout)
+    async with connect(session, settings) as cluster:
+        found = await cluster.topic(topic)
+        owner = None if group is None else await _idle_group(cluster, group)
+        if owner:
+            start = Start(
+                resumed={n: at for (name, n), at in owner.offsets.items() if name == topic}
+            )
+        ranges = await find_ranges(
+            cluster, found, partition, start, committed=not uncommitted, notify=print_error
+        )
+        reader = Reader(
+            cluster,
+            settings.tuning,
+            topic=found,
+            ranges=ranges,
+            committed=not uncommitted,
+            follow=follow,
+            all_partitions=not partition,
+            notify=print_error,
+        )
+        # Like `head`, a reader may have seen enough.
+        with suppress(BrokenPipeError):
+            async with reader:
+                commits = _Commits(cluster, owner, topic)
+                # A group that cannot commit fails before anything is printed.
+                await commits.note({number: each.start for number, each in ranges.items()})
+                await commits.commit()
+                total = None if follow else sum(map(len, ranges.values()))
+                await _copy(reader, printer, commits, count, total)
+    # The records were the output, so there is no report.
+    raise typer.Exit
+
+
+async def _copy(
+    reader: Reader, printer: RecordPrinter, commits: _Commits, count: int | None, total: int | None
+) -> None:
+    """The bar counts records, of which `total`, the number of offsets, is an upper bound."""
+    with progress_by_count() as progress:
+        if not printer.is_file:
+            progress.stop()
+        most = min((each for each in (count, total) if each is not None), default=None)
+        bar = progress.add_task("consuming", total=most)
+        try:
+            while not reader.is_done and count != 0:
+                batch = await reader.read(count)
+                await printer.write(batch.records)
+                await commits.note(batch.positions)
+                progress.advance(bar, len(batch.records))
+                count = None if count is None else count - len(batch.records)
+        except BaseException as error:
+            # After a closed pipe, nobody knows how much of the output was read.
+            if not isinstance(error, BrokenPipeError):
+                with suppress(AquiferError):
+                    await commits.commit()
+            raise
+        await commits.commit()
+
+
+def _start(offset: str | None) -> Start:
+    if offset is None or offset.lower() in ("earliest", "beginning", "start"):
+        return Start()
+    if offset.lower() in ("latest", "end"):
+        return Start(timestamp_ms=LATEST)
+    with suppress(ValueError):
+        if abs(number := int(offset)) <= MAX_INT64:
+            return Start(offset=number)
+    raise typer.BadParameter(
+        f"invalid offset {shortened(offset)!r}; use a number, earliest or latest, or --since for a time",
+        param_hint="--offset",
+    )
+
+
+async def _idle_group(cluster: KafkaCluster, group_id: str) -> Group:
+    group = (await read_groups(cluster, [group_id]))[group_id]
+    if isinstance(group, RemoteResourceNotFoundError):
+        return new_group(group_id)
+    if isinstance(group, AquiferError):
+        raise group
+    if group.kind == SHARE or group.is_active:
+        cause = "is a share group" if group.kind == SHARE else "has members"
+        raise InvalidRequestError(
+            f"{group_subject(group_id)} {cause}; use another --group, or none"
+        )
+    return group

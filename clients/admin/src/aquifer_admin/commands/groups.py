@@ -1,0 +1,330 @@
+"""`aquifer groups`: list and describe classic, consumer and share groups, and reset their offsets."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
+from rich.console import RenderableType
+
+from aquifer_admin.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.command import command
+from aquifer_admin.connection import Session
+from aquifer_admin.documents import Document
+from aquifer_admin.kafka.cluster import (
+    EARLIEST,
+    LATEST,
+    KafkaCluster,
+    PartitionKey,
+    by_topic,
+    connect,
+    group_subject,
+)
+from aquifer_admin.kafka.failures import whole
+from aquifer_admin.kafka.groups import (
+    Group,
+    Member,
+    PartitionLag,
+    list_group_ids,
+    measure_lag,
+    new_group,
+    read_groups,
+    total_lag,
+    write_offsets,
+)
+from aquifer_admin.kafka.options import BootstrapOption, ConfigOption, PropertyOption, at_most_one
+from aquifer_admin.kafka.resets import Reset, Target, plan_reset
+from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.moments import moment_ms
+from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
+
+app = typer.Typer(help="List and describe groups, and reset their offsets.", no_args_is_help=True)
+
+_ERRORS_SHOWN: Final = 10
+
+_GROUP: Final = (
+    Column(key="group", header="GROUP", wraps=True),
+    Column(key="type", header="TYPE"),
+    Column(key="state", header="STATE"),
+    Column(key="member_count", header="MEMBERS", justify="right"),
+    Column(key="lag", header="LAG", justify="right"),
+    Column(key="topics", header="TOPICS", wraps=True),
+)
+_PLACE: Final = (
+    Column(key="topic", header="TOPIC", wraps=True),
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="offset", header="OFFSET", justify="right"),
+)
+_LOG: Final = (
+    Column(key="log_start_offset", header="LOG START", justify="right"),
+    Column(key="log_end_offset", header="LOG END", justify="right"),
+)
+_LAG: Final = (
+    *_PLACE,
+    *_LOG,
+    Column(key="lag", header="LAG", justify="right"),
+    Column(key="clients", header="CLIENT", wraps=True),
+)
+_MEMBER: Final = (
+    Column(key="client_id", header="CLIENT", wraps=True),
+    Column(key="host", header="HOST", wraps=True),
+    Column(key="member_id", header="MEMBER ID", wraps=True),
+    Column(key="partition_count", header="PARTITIONS", justify="right"),
+)
+_RESET: Final = (*_PLACE, Column(key="new_offset", header="NEW OFFSET", justify="right"), *_LOG)
+
+GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The group id.")]
+
+
+class NewGroup(StrEnum):
+    """The groups that a reset can create. Classic and consumer groups share their offsets."""
+
+    CONSUMER = "consumer"
+    SHARE = "share"
+
+
+@command(app, "list")
+async def list_groups(
+    session: Session,
+    *,
+    topic: Annotated[
+        str | None, typer.Option(help="Only groups that read this topic, and their lag in it.")
+    ] = None,
+    bootstrap: BootstrapOption = None,
+    command_config: ConfigOption = None,
+    kafka_property: PropertyOption = None,
+) -> Report:
+    """List classic, consumer and share groups with their lag. Exits with 1 if a lag cannot be read."""
+    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+        if topic is not None:
+            await cluster.topic(topic)
+        with progress_by_count() as progress:
+            ids = await list_group_ids(cluster)
+            bar = progress.add_task("reading groups", total=len(ids))
+            results = await read_groups(cluster, ids, lambda done: progress.advance(bar, done))
+            groups = [each for each in results.values() if isinstance(each, Group)]
+            lags = await measure_lag(cluster, groups, topic)
+    rows = [
+        _summary(group, lags[group.group_id])
+        for group in groups
+        if topic is None or lags[group.group_id]
+    ]
+    # A group can be deleted after it was listed.
+    failures = [
+        each
+        for each in results.values()
+        if not isinstance(each, Group | RemoteResourceNotFoundError)
+    ]
+    errors = _messages([*failures, *(each.error for lag in lags.values() for each in lag)])
+    return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
+
+
+@command(app, "describe")
+async def describe_group(
+    session: Session,
+    group_id: GroupArgument,
+    *,
+    bootstrap: BootstrapOption = None,
+    command_config: ConfigOption = None,
+    kafka_property: PropertyOption = None,
+) -> Report:
+    """Show a group's members, offsets and lag. Exits with 1 if a lag cannot be read."""
+    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+        group = whole(await read_groups(cluster, [group_id]))[group_id]
+        lags = (await measure_lag(cluster, [group]))[group_id]
+    holders: dict[PartitionKey, list[Member]] = {}
+    for member in group.members or ():
+        for key in member.partitions:
+            holders.setdefault(key, []).append(member)
+    rows = [_partition(each, holders.get((each.topic, each.partition), [])) for each in lags]
+    members = [_member(each) for each in group.members or ()]
+    summary = _summary(group, lags)
+    parts = [table("Group", _GROUP, [summary]), table("Partitions", _LAG, rows)]
+    if members:
+        parts.append(table("Members", _MEMBER, members))
+    if any(each.offset is not None and each.offset < (each.log_start_offset or 0) for each in lags):
+        parts.append(
+            "An offset is below its log start: records were deleted before they were read."
+        )
+    document = summary | {"partitions": rows, "members": members}
+    return _report(document, stacked(*parts), _messages(each.error for each in lags))
+
+
+@command(app, "reset")
+async def reset_group(
+    session: Session,
+    group_id: GroupArgument,
+    *,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option(help="Repeatable. Default: the topics in which the group has offsets."),
+    ] = None,
+    partition: Annotated[
+        list[int] | None, typer.Option(min=0, max=MAX_INT32, help="Repeatable. Default: all.")
+    ] = None,
+    to_earliest: Annotated[bool, typer.Option("--to-earliest", help="To the log start.")] = False,
+    to_latest: Annotated[bool, typer.Option("--to-latest", help="To the log end.")] = False,
+    to_offset: Annotated[
+        int | None, typer.Option(min=0, max=MAX_INT64, metavar="N", help="To this offset.")
+    ] = None,
+    to_time: Annotated[
+        str | None,
+        typer.Option(
+            "--to-time",
+            "--to-datetime",
+            metavar="TIME",
+            help="To the first record since a time: 2027-03-01T12:00:00Z, or 2h ago.",
+        ),
+    ] = None,
+    shift_by: Annotated[
+        int | None, typer.Option(metavar="N", help="Forward by N offsets, or back if negative.")
+    ] = None,
+    create: Annotated[
+        NewGroup | None, typer.Option(help="Create the group if it does not exist.")
+    ] = None,
+    write: Annotated[bool, typer.Option("--apply", help="Change the offsets.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
+    ] = False,
+    bootstrap: BootstrapOption = None,
+    command_config: ConfigOption = None,
+    kafka_property: PropertyOption = None,
+) -> Report:
+    """Move the offsets of a group that has no members. Nothing changes without --apply."""
+    at_most_one({"--apply": write, "--dry-run": dry_run})
+    targets = {
+        "--to-earliest": to_earliest,
+        "--to-latest": to_latest,
+        "--to-offset": to_offset,
+        "--to-time": to_time,
+        "--shift-by": shift_by,
+    }
+    if not at_most_one(targets):
+        raise typer.BadParameter(f"give one of {', '.join(targets)}")
+    end = EARLIEST if to_earliest else LATEST if to_latest else None
+    timestamp_ms = end if to_time is None else max(0, moment_ms(to_time))
+    target = Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
+    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+        group = await _group_to_reset(cluster, group_id, create)
+        keys = await _partitions_to_reset(cluster, group, topic, partition)
+        plan = await plan_reset(cluster, group, keys, target)
+        offsets = {(e.topic, e.partition): e.new_offset for e in plan if e.new_offset is not None}
+        if not offsets:
+            raise InvalidRequestError(
+                f"{group_subject(group_id)} has no offset to shift there; use a --to option"
+            )
+        if write and group.is_active:
+            raise InvalidRequestError(
+                f"{group_subject(group_id)} has members, so nothing was changed; stop them first"
+            )
+        if write:
+            await write_offsets(cluster, group, offsets)
+    return _reset_report(group, plan, written=write)
+
+
+def _settings(
+    bootstrap: str | None, file: Path | None, properties: list[str] | None
+) -> ClientSettings:
+    """A file is shared with `produce` and `consume`, so only `--property` is held to what applies here."""
+    if tuning := ClientSettings.read(None, None, properties).tuning:
+        raise typer.BadParameter(
+            f"{min(tuning)} has no effect on groups; use only security.*, ssl.* and sasl.*",
+            param_hint="--property",
+        )
+    return ClientSettings.read(bootstrap, file, properties)
+
+
+async def _group_to_reset(cluster: KafkaCluster, group_id: str, create: NewGroup | None) -> Group:
+    group = (await read_groups(cluster, [group_id]))[group_id]
+    if isinstance(group, RemoteResourceNotFoundError):
+        if create is None:
+            raise RemoteResourceNotFoundError(
+                f"{group.message}, or add --create consumer or --create share", reason=group.reason
+            )
+        return new_group(group_id, is_share=create is NewGroup.SHARE)
+    if isinstance(group, AquiferError):
+        raise group
+    if create is not None and (create is NewGroup.SHARE) != (group.kind == NewGroup.SHARE):
+        raise InvalidRequestError(
+            f"{group_subject(group_id)} exists as a {group.kind} group; omit --create, or use another id"
+        )
+    return group
+
+
+async def _partitions_to_reset(
+    cluster: KafkaCluster, group: Group, topics: list[str] | None, numbers: list[int] | None
+) -> list[PartitionKey]:
+    names = set(topics or by_topic(group.offsets))
+    if not names:
+        raise InvalidRequestError(f"{group_subject(group.group_id)} has no offsets; add --topic")
+    found = whole(await cluster.retrying(names, cluster.topics))
+    return [key for topic in found.values() for key in topic.partitions(numbers)]
+
+
+def _reset_report(group: Group, plan: Sequence[Reset], *, written: bool) -> Report:
+    rows: list[Document] = [asdict(each) for each in plan]
+    title = "Reset" if written else "Dry run; nothing changes without --apply"
+    parts = [table(title, _RESET, rows)]
+    if any(each.is_clamped for each in plan):
+        parts.append("An offset outside the log is replaced by the log's start or end.")
+    if group.is_active:
+        parts.append("The group has members. Stop them before you apply the reset.")
+    document: Document = {
+        "group": group.group_id,
+        "type": group.kind,
+        "state": group.state,
+        "applied": written,
+        "partitions": rows,
+    }
+    return Report(document=document, body=stacked(*parts))
+
+
+def _summary(group: Group, lags: Sequence[PartitionLag]) -> Document:
+    return {
+        "group": group.group_id,
+        "type": group.kind,
+        "state": group.state,
+        "member_count": None if group.members is None else len(group.members),
+        "lag": total_lag(lags),
+        "topics": sorted({each.topic for each in lags}),
+    }
+
+
+def _partition(lag: PartitionLag, holders: Sequence[Member]) -> Document:
+    return {
+        "topic": lag.topic,
+        "partition": lag.partition,
+        "offset": lag.offset,
+        "log_start_offset": lag.log_start_offset,
+        "log_end_offset": lag.log_end_offset,
+        "lag": lag.lag,
+        "clients": sorted({each.client_id for each in holders}),
+        "member_ids": [each.member_id for each in holders],
+    }
+
+
+def _member(member: Member) -> Document:
+    return {
+        "member_id": member.member_id,
+        "instance_id": member.instance_id,
+        "client_id": member.client_id,
+        "host": member.host,
+        "partition_count": len(member.partitions),
+        "partitions": by_topic(member.partitions),
+    }
+
+
+def _messages(errors: Iterable[AquiferError | None]) -> list[str]:
+    return list(dict.fromkeys(each.message for each in errors if each))
+
+
+def _report(document: Document, body: RenderableType, errors: list[str]) -> Report:
+    shown = errors[:_ERRORS_SHOWN]
+    if more := len(errors) - len(shown):
+        shown.append(f"{more:,} more errors; --json has all")
+    return Report(
+        document=document | {"errors": errors}, body=body, errors=shown, exit_code=int(bool(errors))
+    )

@@ -1,0 +1,42 @@
+"""Creates librdkafka's producer and consumer."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+from aquifer_core.errors import InvalidConfigurationError
+from confluent_kafka import KafkaException
+
+from aquifer_admin.kafka.failures import client_failure
+
+T = TypeVar("T")
+
+PATIENCE: Final = 3
+"""Timeouts without progress after which a command gives up; by default enough for a leader election."""
+IDLE_S: Final = 0.01
+"""The clients are polled without blocking, so that an interrupt takes effect at once."""
+
+_OWN: Final = ("transactional.id", "metadata.broker.list", "default.topic.config")
+
+
+def create_client(
+    kind: Callable[[dict[str, Any]], T],
+    *,
+    defaults: Mapping[str, Any],
+    tuning: Mapping[str, str],
+    required: Mapping[str, Any],
+) -> T:
+    """A client whose `defaults` the user's `tuning` overrides.
+
+    Raises:
+        InvalidConfigurationError: `tuning` is invalid, or sets what the command depends on.
+    """
+    if taken := tuning.keys() & {*required, *_OWN}:
+        raise InvalidConfigurationError(
+            f"the command sets the client property {min(taken)} itself; remove it"
+        )
+    try:
+        return kind({**defaults, **tuning, **required})
+    except KafkaException as error:
+        raise client_failure("client properties", error.args[0]) from error
+    except (TypeError, ValueError) as error:
+        raise InvalidConfigurationError(f"client properties: {error}; remove it") from error

@@ -1,0 +1,374 @@
+"""Finds the brokers, and sends each request to the leader or coordinator that it concerns."""
+
+import asyncio
+import itertools
+from collections import defaultdict
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from uuid import UUID
+
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.text.escaping import shortened
+from confluent_kafka import KafkaError
+
+from aquifer_admin.cluster import in_parallel, read_snapshot
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.kafka.failures import UnreachableError, extended, refusal, whole
+from aquifer_admin.kafka.settings import CLIENT_ID, Address, ClientSettings, Security, address_text
+
+if TYPE_CHECKING:
+    from aquifer_admin.kafka.wire import Connections
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+PartitionKey: TypeAlias = tuple[str, int]
+Results: TypeAlias = dict[K, V | AquiferError]
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+
+_INTER_BROKER: Final = "AQUIFER_INTER_BROKER"
+_TOPIC_RESOURCE: Final = 2
+_TRIED_AT_ONCE: Final = 3
+_NEW_TOPIC_S: Final = 1.0
+"""Brokers learn of a topic shortly after its creation is confirmed."""
+_BACKOFF: Final = Backoff.between(0.05, 1.0)
+_NO_TOPIC: Final = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Topic:
+    """A topic, with the leader's id for each partition number; -1 for none."""
+
+    name: str
+    topic_id: UUID | None
+    leaders: Mapping[int, int]
+
+    def partitions(self, wanted: Collection[int] | None = None) -> list[PartitionKey]:
+        """The wanted partitions, or all, in order.
+
+        Raises:
+            RemoteResourceNotFoundError: one does not exist.
+        """
+        if missing := set(wanted or ()) - self.leaders.keys():
+            raise RemoteResourceNotFoundError(
+                f"topic {self.name!r} has no partition {min(missing)}; it has {len(self.leaders)}, numbered from 0",
+                reason=ErrorReason.PARTITION_NOT_FOUND,
+            )
+        return [(self.name, number) for number in sorted(set(wanted or self.leaders))]
+
+
+class KafkaCluster:
+    """The brokers behind one listener. Get it from `connect`.
+
+    Attributes:
+        brokers: the live brokers by id, as of the last metadata request.
+    """
+
+    def __init__(
+        self, connections: "Connections", seeds: Sequence[Address], timeout_s: float, hint: str
+    ) -> None:
+        self.timeout_s = timeout_s
+        self.brokers: dict[int, Address] = {}
+        self.cluster_id: str | None = None
+        self.ask = connections.ask
+        self._security = connections.security
+        self._seeds = list(seeds)
+        self._missing_topic_hint = hint
+
+    def client_properties(self) -> dict[str, Any]:
+        """What a librdkafka client needs to reach the same brokers."""
+        servers = dict.fromkeys((*self._seeds[:1], *self.brokers.values()))
+        return self._security.librdkafka() | {
+            "bootstrap.servers": ",".join(map(address_text, servers)),
+            "allow.auto.create.topics": False,
+            "client.id": CLIENT_ID,
+            "log_level": 0,
+        }
+
+    async def ask_any(self, request: str, **fields: Any) -> Any:
+        """Asks the broker that answered last; if that fails, the others, a few at a time."""
+        first, *others = dict.fromkeys((*self._seeds, *self.brokers.values()))
+        # Until one has answered, the first is no better than the others.
+        rounds = [[first]] if self.brokers else []
+        rest = others if rounds else [first, *others]
+        rounds += [rest[at : at + _TRIED_AT_ONCE] for at in range(0, len(rest), _TRIED_AT_ONCE)]
+        failures: list[AquiferError] = []
+
+        async def ask(address: Address) -> tuple[Address, Any]:
+            return address, await self.ask(address, request, **fields)
+
+        for addresses in rounds:
+            tasks = [asyncio.create_task(ask(each)) for each in addresses]
+            try:
+                for done in asyncio.as_completed(tasks):
+                    try:
+                        address, response = await done
+                    except AquiferError as error:
+                        failures.append(error)
+                    else:
+                        self._seeds = list(dict.fromkeys((address, *self._seeds)))
+                        return response
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
+        # What a broker said tells more than another's silence.
+        raise min(failures, key=lambda error: isinstance(error, UnreachableError))
+
+    async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
+        """Asks once, and never creates a topic. Also updates `brokers`."""
+        response = await self.ask_any(
+            "metadata",
+            topics=[{"name": name, "topic_id": None} for name in sorted(set(names))],
+            allow_auto_topic_creation=False,
+            include_topic_authorized_operations=False,
+        )
+        self.cluster_id = response.cluster_id
+        self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
+        return {each.name: self._topic(each) for each in response.topics}
+
+    async def topic(self, name: str) -> Topic:
+        """One topic.
+
+        Raises:
+            RemoteResourceNotFoundError: it does not exist.
+        """
+        found = await self.retrying([name], self.topics)
+        if isinstance(found[name], RemoteResourceNotFoundError):
+            await asyncio.sleep(_NEW_TOPIC_S)
+            found = await self.retrying([name], self.topics)
+        return whole(found)[name]
+
+    async def topic_configs(self, name: str, *keys: str) -> dict[str, str]:
+        """Some configs of a topic; none if the user may not read them."""
+        resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name}
+        response = await self.ask_any(
+            "describe_configs", resources=[resource | {"configuration_keys": keys}]
+        )
+        return {each.name: each.value for each in response.results[0].configs if each.value}
+
+    async def offsets(
+        self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
+    ) -> Results[PartitionKey, int]:
+        """`EARLIEST`, `LATEST`, or the first offset at or after a time, which is -1 if there is none.
+
+        Args:
+            committed: the log ends at the last stable offset instead of the high watermark.
+        """
+
+        async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
+            topics = [
+                {
+                    "name": name,
+                    "partitions": [
+                        {"partition_index": each, "timestamp": timestamp_ms} for each in numbers
+                    ],
+                }
+                for name, numbers in by_topic(led).items()
+            ]
+            response = await self.ask(
+                leader, "list_offsets", replica_id=-1, isolation_level=int(committed), topics=topics
+            )
+            return {
+                (topic.name, each.partition_index): (
+                    refusal(f"{topic.name}-{each.partition_index}", each.error_code)
+                    if each.error_code
+                    else each.offset
+                )
+                for topic in response.topics
+                for each in topic.partitions
+            }
+
+        return await self._routed(partitions, self._leaders, ask)
+
+    async def at_coordinators(
+        self,
+        groups: Collection[str],
+        ask: Callable[[Address, list[str]], Awaitable[Results[str, V]]],
+    ) -> Results[str, V]:
+        """Calls `ask` with each coordinator and its groups, and retries like `retrying`."""
+        return await self._routed(groups, self._coordinators, ask)
+
+    async def retrying(
+        self, keys: Collection[K], attempt: Callable[[list[K]], Awaitable[Results[K, V]]]
+    ) -> Results[K, V]:
+        """Repeats an attempt with the keys that were unavailable, until the timeout has passed."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.timeout_s
+        results: Results[K, V] = {}
+        pending = list(keys)
+        for failures in itertools.count(1):
+            if pending:
+                results |= await _for_each(pending, attempt(pending))
+            pending = [key for key in pending if isinstance(results[key], UnavailableError)]
+            if not pending or loop.time() >= deadline:
+                break
+            await asyncio.sleep(_BACKOFF.delay_s(failures))
+        return results
+
+    async def _routed(
+        self,
+        keys: Collection[K],
+        locate: Callable[[list[K]], Awaitable[Results[K, Address]]],
+        ask: Callable[[Address, list[K]], Awaitable[Results[K, V]]],
+    ) -> Results[K, V]:
+        async def attempt(pending: list[K]) -> Results[K, V]:
+            results: Results[K, V] = {}
+            routes: defaultdict[Address, list[K]] = defaultdict(list)
+            for key, place in (await locate(pending)).items():
+                if isinstance(place, AquiferError):
+                    results[key] = place
+                else:
+                    routes[place].append(key)
+
+            async def ask_one(address: Address) -> None:
+                results.update(await _for_each(routes[address], ask(address, routes[address])))
+
+            await in_parallel(map(ask_one, routes))
+            return results
+
+        return await self.retrying(keys, attempt)
+
+    async def _leaders(self, partitions: list[PartitionKey]) -> Results[PartitionKey, Address]:
+        topics = await self.topics(name for name, _ in partitions)
+
+        def leader(name: str, number: int) -> Address | AquiferError:
+            if isinstance(topic := topics[name], AquiferError):
+                return topic
+            return self.brokers.get(topic.leaders.get(number, -1)) or UnavailableError(
+                f"{name}-{number} has no leader; see `aquifer status`"
+            )
+
+        return {key: leader(*key) for key in partitions}
+
+    async def _coordinators(self, groups: list[str]) -> Results[str, Address]:
+        response = await self.ask_any("find_coordinator", coordinator_keys=tuple(groups))
+        return {
+            each.key: (
+                refusal(group_subject(each.key), each.error_code, each.error_message)
+                if each.error_code
+                else (each.host, each.port)
+            )
+            for each in response.coordinators
+        }
+
+    def _topic(self, described: Any) -> Topic | AquiferError:
+        subject = f"topic {shortened(described.name)!r}"
+        if described.error_code in _NO_TOPIC:
+            return RemoteResourceNotFoundError(
+                f"{subject} does not exist; {self._missing_topic_hint}",
+                reason=ErrorReason.TOPIC_NOT_FOUND,
+            )
+        if described.error_code:
+            return refusal(subject, described.error_code)
+        leaders = {each.partition_index: each.leader_id for each in described.partitions}
+        return Topic(name=described.name, topic_id=described.topic_id, leaders=leaders)
+
+
+@asynccontextmanager
+async def connect(session: Session, settings: ClientSettings) -> AsyncIterator[KafkaCluster]:
+    """Connects to the bootstrap brokers, or to the first listener of the broker nodes that can be reached.
+
+    Raises:
+        AquiferError: no broker answers, or one of another cluster does.
+    """
+    from aquifer_admin.kafka.wire import Connections  # noqa: PLC0415
+
+    options = session.options
+    listeners, cluster_id = {"": list(settings.bootstrap)}, None
+    hint = "check the name, or create the topic first"
+    if not settings.bootstrap:
+        snapshot = await _snapshot(session)
+        listeners, cluster_id = _listeners(snapshot), snapshot.cluster_id
+        hint = "see `aquifer topics list`, or pass --bootstrap for a topic of Apache Kafka"
+    unreachable: list[AquiferError] = []
+    for listener, seeds in listeners.items():
+        security = Security(settings.security, options.tls, listener)
+        connections = Connections(security, options.timeout_s)
+        try:
+            cluster = KafkaCluster(connections, seeds, options.timeout_s, hint)
+            try:
+                await cluster.topics(())
+            except UnreachableError as error:
+                unreachable.append(error)
+                continue
+            if cluster_id not in (None, cluster.cluster_id):
+                raise PreconditionError(
+                    f"the metadata service has cluster {cluster_id}, but its brokers' addresses lead to cluster"
+                    f" {cluster.cluster_id}; check advertised.listeners, or pass --bootstrap",
+                    reason=ErrorReason.INVALID_CONFIGURATION,
+                )
+            yield cluster
+            return
+        finally:
+            await connections.close()
+    raise unreachable[0]
+
+
+def by_topic(partitions: Iterable[PartitionKey]) -> dict[str, list[int]]:
+    """Partition numbers by topic, both in order."""
+    found: dict[str, list[int]] = {}
+    for name, number in sorted(partitions):
+        found.setdefault(name, []).append(number)
+    return found
+
+
+def group_subject(group: str) -> str:
+    """A group as errors name it."""
+    return f"group {shortened(group)!r}"
+
+
+async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results[K, V]:
+    """The failure of a request is the result of each of its keys."""
+    try:
+        found = await results
+    except AquiferError as error:
+        return dict.fromkeys(keys, error)
+    omitted = UnavailableError("a broker's response is incomplete; see its log")
+    return {key: found.get(key, omitted) for key in keys}
+
+
+async def _snapshot(session: Session) -> ClusterSnapshot:
+    try:
+        return await read_snapshot(session.peer(Role.METADATA))
+    except AquiferError as error:
+        raise extended(error, "with --bootstrap the service is not needed") from error
+
+
+def _listeners(snapshot: ClusterSnapshot) -> dict[str, list[Address]]:
+    """The addresses of live brokers by listener. The one that brokers use among themselves comes last."""
+    found: dict[str, list[Address]] = {}
+    internal = set()
+    for broker in snapshot.brokers:
+        endpoints = {each.listener: (each.host, each.port) for each in broker.endpoints}
+        inter_broker = endpoints.pop(_INTER_BROKER, None)
+        for listener, address in endpoints.items() if broker.alive else ():
+            found.setdefault(listener, []).append(address)
+            if address == inter_broker:
+                internal.add(listener)
+    if not found:
+        raise UnavailableError(
+            "no broker node is running; start one, or pass --bootstrap for Apache Kafka",
+            reason=ErrorReason.PEER_UNAVAILABLE,
+        )
+    return {listener: found[listener] for listener in sorted(found, key=internal.__contains__)}

@@ -1,0 +1,294 @@
+"""Reads partitions with librdkafka's consumer, without joining a group."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    ErrorReason,
+    OffsetOutOfRangeError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
+
+from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
+from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, Topic
+from aquifer_admin.kafka.failures import client_failure, whole
+from aquifer_admin.metadata_topic.blocking import in_thread
+
+_RECORDS_AT_ONCE: Final = 1_000
+_WATCH_S: Final = 2.0
+_CLOSE_S: Final = 2.0
+_TOPIC_GONE: Final = (
+    KafkaError.UNKNOWN_TOPIC_OR_PART,
+    KafkaError.UNKNOWN_TOPIC_ID,
+    KafkaError._UNKNOWN_TOPIC,
+    KafkaError._UNKNOWN_PARTITION,
+)
+_TRANSIENT: Final = (KafkaError._TRANSPORT, KafkaError._RESOLVE, KafkaError._ALL_BROKERS_DOWN)
+_IGNORED: Final = (KafkaError.GROUP_AUTHORIZATION_FAILED, *_TOPIC_GONE, *_TRANSIENT)
+"""librdkafka looks up a group that it does not use, and `_watch` tells whether the topic is gone."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Start:
+    """Where to begin in each partition. At most one field is set; without one, at the log start.
+
+    Attributes:
+        offset: a negative one counts back from the end.
+        timestamp_ms: a time, or `LATEST`.
+        resumed: a group's offsets by partition.
+    """
+
+    offset: int | None = None
+    timestamp_ms: int | None = None
+    resumed: Mapping[int, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Records, and the next offset of each partition that has advanced."""
+
+    records: list[Message]
+    positions: dict[int, int]
+
+
+async def find_ranges(
+    cluster: KafkaCluster,
+    topic: Topic,
+    partitions: list[int] | None,
+    start: Start,
+    *,
+    committed: bool,
+    notify: Callable[[str], None],
+) -> dict[int, range]:
+    """The offsets from the start to the log end, by partition.
+
+    Raises:
+        OffsetOutOfRangeError: the offset is past the end of every partition, or a group's is past its end.
+    """
+    keys = topic.partitions(partitions)
+
+    async def offsets(timestamp_ms: int, *, stable: bool = committed) -> dict[int, int]:
+        found = whole(await cluster.offsets(keys, timestamp_ms, committed=stable))
+        return {number: offset for (_, number), offset in found.items()}
+
+    firsts, highest = await offsets(EARLIEST), await offsets(LATEST, stable=False)
+    ends = await offsets(LATEST) if committed else highest
+    if held := [number for number, end in ends.items() if end < highest[number]]:
+        notify(
+            f"an open transaction holds back {topic.name}-{held[0]} from offset {ends[held[0]]}"
+            f"{_others(held)}; --uncommitted reads past it"
+        )
+    wanted = firsts | {number: at for number, at in start.resumed.items() if number in ends}
+    if start.timestamp_ms == LATEST:
+        wanted = ends
+    elif start.timestamp_ms is not None:
+        found = await offsets(start.timestamp_ms)
+        wanted = {number: ends[number] if at < 0 else at for number, at in found.items()}
+    elif start.offset is not None and start.offset < 0:
+        wanted = {number: max(firsts[number], end + start.offset) for number, end in ends.items()}
+    elif start.offset is not None:
+        if start.offset > (most := max(highest.values())):
+            raise OffsetOutOfRangeError(
+                f"offset {start.offset} is past the end of topic {topic.name!r}; use at most {most}"
+            )
+        wanted = {number: min(start.offset, end) for number, end in highest.items()}
+    elif past := [number for number, at in wanted.items() if at > highest[number]]:
+        raise OffsetOutOfRangeError(
+            f"the group's offset {wanted[past[0]]} is past the end of {topic.name}-{past[0]};"
+            " move it with `aquifer groups reset`"
+        )
+    if late := [number for number, at in wanted.items() if at < firsts[number]]:
+        notify(_deleted(topic.name, late[0], wanted[late[0]], firsts[late[0]]) + _others(late))
+    return {number: range(max(at, firsts[number]), ends[number]) for number, at in wanted.items()}
+
+
+class Reader:
+    """Reads ranges of offsets. An async context manager.
+
+    A range need not end with a record: it can end with a transaction marker, with aborted records
+    or in a gap from compaction. Then the consumer's report of the log end finishes it.
+
+    Args:
+        follow: read past the ends, and wait through outages.
+        all_partitions: when following, also read partitions that are added.
+        notify: takes warnings.
+    """
+
+    def __init__(
+        self,
+        cluster: KafkaCluster,
+        tuning: Mapping[str, str],
+        *,
+        topic: Topic,
+        ranges: Mapping[int, range],
+        committed: bool,
+        follow: bool,
+        all_partitions: bool,
+        notify: Callable[[str], None],
+    ) -> None:
+        self._cluster = cluster
+        self._topic = topic
+        self._follow = follow
+        self._grows = follow and all_partitions
+        self._notify = notify
+        self._ends = {} if follow else {number: each.stop for number, each in ranges.items()}
+        self._next = {number: each.start for number, each in ranges.items() if each or follow}
+        self._watched_at = time.monotonic()
+        self._is_cut_off = False
+        self._consumer = create_client(
+            Consumer,
+            defaults=cluster.client_properties()
+            | {
+                "check.crcs": True,
+                "fetch.queue.backoff.ms": 10,
+                "fetch.wait.max.ms": 500 if follow else 100,
+            },
+            tuning=tuning,
+            required={
+                "group.id": "aquifer-consume",
+                "enable.auto.commit": False,
+                "enable.auto.offset.store": False,
+                "enable.partition.eof": True,
+                "auto.offset.reset": "error",
+                "isolation.level": "read_committed" if committed else "read_uncommitted",
+            },
+        )
+
+    async def __aenter__(self) -> Self:
+        self._consumer.incremental_assign([self._at(*each) for each in self._next.items()])
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        # Nothing is left to commit, so a broker that hangs need not delay the exit.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_S):
+                await in_thread(self._consumer.close)
+
+    @property
+    def is_done(self) -> bool:
+        """Whether every range has been read."""
+        return not self._next
+
+    async def read(self, most: int | None) -> Batch:
+        """Waits for records or the end of a partition. When following, it can return nothing.
+
+        Raises:
+            AquiferError: the topic is gone, a fetch failed for good, or nothing arrives in time.
+        """
+        patience_s = PATIENCE * self._cluster.timeout_s
+        deadline, seen = time.monotonic() + patience_s, None
+        while True:
+            await self._watch()
+            batch = await self._poll(min(most or _RECORDS_AT_ONCE, _RECORDS_AT_ONCE))
+            if batch.positions:
+                return batch
+            await asyncio.sleep(IDLE_S)
+            if self._follow:
+                return batch
+            if time.monotonic() > deadline:
+                # The consumer passes aborted records without returning them.
+                positions = self._consumer.position(
+                    [self._at(*each) for each in self._next.items()]
+                )
+                now = {
+                    each.partition: max(each.offset, self._next[each.partition])
+                    for each in positions
+                }
+                if now == (seen or self._next):
+                    number = min(now)
+                    raise DeadlineExceededError(
+                        f"{self._topic.name}-{number} returned nothing at offset {now[number]} for {patience_s:g} s;"
+                        f" see `aquifer why {self._topic.name} {number} --offset {now[number]}`, or increase --timeout"
+                    )
+                deadline, seen = time.monotonic() + patience_s, now
+
+    async def _poll(self, most: int) -> Batch:
+        batch = Batch([], {})
+        try:
+            messages = self._consumer.consume(most, 0)
+        except KafkaException as error:
+            raise client_failure(f"topic {self._topic.name!r}", error.args[0]) from error
+        for message in messages:
+            number, offset = message.partition() or 0, message.offset() or 0
+            if (problem := message.error()) is None:
+                if number in self._next and offset < self._ends.get(number, offset + 1):
+                    batch.records.append(message)
+                self._advance(batch, number, offset + 1)
+            elif problem.code() == KafkaError._PARTITION_EOF:
+                self._advance(batch, number, offset)
+            elif problem.code() == KafkaError._AUTO_OFFSET_RESET:
+                await self._skip_deleted(batch, number)
+            elif problem.code() not in _IGNORED:
+                raise client_failure(f"{self._topic.name}-{number}", problem)
+        return batch
+
+    def _advance(self, batch: Batch, number: int, offset: int) -> None:
+        if offset <= self._next.get(number, offset):
+            return
+        end = self._ends.get(number, offset + 1)
+        batch.positions[number] = self._next[number] = min(offset, end)
+        if offset >= end:
+            self._consumer.pause([self._at(number, self._next.pop(number))])
+
+    async def _skip_deleted(self, batch: Batch, number: int) -> None:
+        if number not in self._next:
+            return
+        key, offset = (self._topic.name, number), self._next[number]
+        first = whole(await self._cluster.offsets([key], EARLIEST))[key]
+        if first <= offset:
+            raise OffsetOutOfRangeError(
+                f"{key[0]}-{number} was truncated or replaced below offset {offset} during the read;"
+                " see `aquifer status`, and run the command again"
+            )
+        self._notify(_deleted(*key, offset, first))
+        self._consumer.incremental_unassign([self._at(number, offset)])
+        self._consumer.incremental_assign([self._at(number, first)])
+        self._advance(batch, number, first)
+
+    async def _watch(self) -> None:
+        """Notices a deleted topic, new partitions and an outage."""
+        if time.monotonic() - self._watched_at < _WATCH_S:
+            return
+        name = self._topic.name
+        try:
+            topic = whole(await self._cluster.topics([name]))[name]
+        except UnavailableError as error:
+            if self._follow and not self._is_cut_off:
+                self._notify(f"waiting for the brokers: {error.message}")
+            self._is_cut_off = True
+            return
+        except RemoteResourceNotFoundError as error:
+            raise self._gone() from error
+        finally:
+            self._watched_at = time.monotonic()
+        self._is_cut_off = False
+        if topic.topic_id != self._topic.topic_id:
+            raise self._gone()
+        if self._grows and (added := topic.leaders.keys() - self._next.keys()):
+            self._next |= dict.fromkeys(added, 0)
+            self._consumer.incremental_assign([self._at(number, 0) for number in added])
+
+    def _gone(self) -> AquiferError:
+        return RemoteResourceNotFoundError(
+            f"topic {self._topic.name!r} was deleted during the read",
+            reason=ErrorReason.TOPIC_NOT_FOUND,
+        )
+
+    def _at(self, number: int, offset: int) -> TopicPartition:
+        return TopicPartition(self._topic.name, number, offset)
+
+
+def _deleted(topic: str, number: int, offset: int, first: int) -> str:
+    return f"offsets {offset} to {first - 1} of {topic}-{number} are deleted; reading from the log start"
+
+
+def _others(partitions: list[int]) -> str:
+    return f" ({len(partitions)} partitions in all)" if partitions[1:] else ""

@@ -1,0 +1,103 @@
+"""Kafka's error codes as errors with a cause and a remedy. Only `UnavailableError` is worth a retry."""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptRecordError,
+    ErrorReason,
+    InvalidConfigurationError,
+    InvalidRequestError,
+    PermissionDeniedError,
+    RemoteResourceNotFoundError,
+    UnauthenticatedError,
+    UnavailableError,
+)
+from confluent_kafka import KafkaError
+
+if TYPE_CHECKING:
+    from kio.schema.errors import ErrorCode
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+_Kind = tuple[type[AquiferError], ErrorReason | None, str]
+
+_DENIED: Final[_Kind] = (PermissionDeniedError, None, "grant this user an ACL that allows it")
+_ACTIVE: Final[_Kind] = (InvalidRequestError, None, "the group has members; stop them first")
+_TOO_LARGE: Final[_Kind] = (InvalidRequestError, None, "raise the topic's max.message.bytes")
+_LOGIN: Final[_Kind] = (UnauthenticatedError, None, "check the login in --command-config")
+_RETRIABLE: Final[_Kind] = (UnavailableError, None, "see `aquifer status`")
+_KINDS: Final[Mapping[int, _Kind]] = {
+    KafkaError.TOPIC_AUTHORIZATION_FAILED: _DENIED,
+    KafkaError.GROUP_AUTHORIZATION_FAILED: _DENIED,
+    KafkaError.CLUSTER_AUTHORIZATION_FAILED: _DENIED,
+    KafkaError.UNKNOWN_MEMBER_ID: _ACTIVE,
+    KafkaError.ILLEGAL_GENERATION: _ACTIVE,
+    KafkaError.REBALANCE_IN_PROGRESS: _ACTIVE,
+    KafkaError.NON_EMPTY_GROUP: _ACTIVE,
+    KafkaError.MSG_SIZE_TOO_LARGE: _TOO_LARGE,
+    KafkaError.RECORD_LIST_TOO_LARGE: (
+        InvalidRequestError,
+        None,
+        "raise the topic's segment.bytes",
+    ),
+    KafkaError.INVALID_RECORD: (InvalidRequestError, None, "a compacted topic needs keys"),
+    KafkaError.INVALID_GROUP_ID: (InvalidRequestError, None, "use a shorter, non-empty group id"),
+    KafkaError.GROUP_ID_NOT_FOUND: (
+        RemoteResourceNotFoundError,
+        ErrorReason.GROUP_NOT_FOUND,
+        "see `aquifer groups list`",
+    ),
+    KafkaError.SASL_AUTHENTICATION_FAILED: _LOGIN,
+    KafkaError._AUTHENTICATION: _LOGIN,
+    KafkaError._BAD_MSG: (CorruptRecordError, None, "run `aquifer scrub` on the topic"),
+    KafkaError._INVALID_ARG: (
+        InvalidConfigurationError,
+        None,
+        "--property and --command-config take librdkafka's properties",
+    ),
+}
+
+
+class UnreachableError(UnavailableError):
+    """Nothing answers at the address."""
+
+    default_reason = ErrorReason.PEER_UNAVAILABLE
+
+
+class UnsupportedError(InvalidRequestError):
+    """The broker's release lacks the request."""
+
+
+def refusal(subject: str, code: "ErrorCode", message: str | None = None) -> AquiferError:
+    """For an error code in a response about a subject such as `group 'billing'`."""
+    text = f"{subject}: {code.name.upper()}" + (f" ({message})" if message else "")
+    other = _RETRIABLE if code.retriable else (InvalidRequestError, None, "see the broker's log")
+    return _error(text, _KINDS.get(code, other))
+
+
+def client_failure(subject: str, error: KafkaError) -> AquiferError:
+    """For an error of librdkafka."""
+    return _error(f"{subject}: {error.str()}", _KINDS.get(error.code(), _RETRIABLE))
+
+
+def extended(error: AquiferError, text: str) -> AquiferError:
+    """The same error with a clause appended."""
+    return type(error)(f"{error.message}; {text}", reason=error.reason, metadata=error.metadata)
+
+
+def whole(results: Mapping[K, V | AquiferError]) -> dict[K, V]:
+    """The results, or raises the first that is an error."""
+    found: dict[K, V] = {}
+    for key, result in results.items():
+        if isinstance(result, AquiferError):
+            raise result
+        found[key] = result
+    return found
+
+
+def _error(text: str, kind: _Kind) -> AquiferError:
+    error, reason, remedy = kind
+    return error(f"{text}; {remedy}", reason=reason)

@@ -1,0 +1,330 @@
+"""Classic, consumer and share groups with their members, offsets and lag, as the brokers report them."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final
+
+from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
+from confluent_kafka import KafkaError
+
+from aquifer_admin.cluster import in_parallel
+from aquifer_admin.kafka.cluster import (
+    EARLIEST,
+    LATEST,
+    KafkaCluster,
+    PartitionKey,
+    Results,
+    by_topic,
+    group_subject,
+)
+from aquifer_admin.kafka.failures import UnsupportedError, extended, refusal, whole
+from aquifer_admin.kafka.settings import Address
+
+SHARE: Final = "share"
+
+_GROUPS_AT_ONCE: Final = 200
+_OTHER_TYPE: Final = (KafkaError.GROUP_ID_NOT_FOUND, KafkaError.UNSUPPORTED_VERSION)
+_DESCRIPTIONS: Final = (
+    ("consumer", "consumer_group_describe", "group_ids"),
+    ("classic", "describe_groups", "groups"),
+    (SHARE, "share_group_describe", "group_ids"),
+)
+"""Classic comes second, because DescribeGroups can take another type's offsets for a classic group."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """A member of a group, and the partitions that it holds."""
+
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    host: str
+    partitions: tuple[PartitionKey, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Group:
+    """A group.
+
+    Attributes:
+        kind: `classic`, `consumer` or `share`, or another type of Apache Kafka.
+        members: None for another type.
+        offsets: committed offsets, or a share group's start offsets.
+        share_lags: where the broker reports them; they omit records that are finished out of order.
+    """
+
+    group_id: str
+    kind: str
+    state: str
+    members: tuple[Member, ...] | None
+    offsets: Mapping[PartitionKey, int] = field(default_factory=dict)
+    share_lags: Mapping[PartitionKey, int] = field(default_factory=dict)
+
+    @property
+    def partitions(self) -> list[PartitionKey]:
+        """Those with an offset or a member, in order."""
+        held = (key for member in self.members or () for key in member.partitions)
+        return sorted({*self.offsets, *held})
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has members, which would overwrite a changed offset."""
+        return self.state != "Empty" if self.members is None else bool(self.members)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionLag:
+    """A group's place in a partition. None is absent or unknown.
+
+    Attributes:
+        log_end_offset: the high watermark.
+        lag: in offsets, which include transaction markers and deleted records.
+        error: why the log's offsets are unknown.
+    """
+
+    topic: str
+    partition: int
+    offset: int | None
+    log_start_offset: int | None
+    log_end_offset: int | None
+    lag: int | None
+    error: AquiferError | None
+
+
+def new_group(group_id: str, *, is_share: bool = False) -> Group:
+    """The group that `write_offsets` creates."""
+    kind = SHARE if is_share else "classic"
+    return Group(group_id=group_id, kind=kind, state="Empty", members=())
+
+
+async def list_group_ids(cluster: KafkaCluster) -> list[str]:
+    """The groups of all brokers, in order."""
+
+    async def ask(broker: Address) -> list[str]:
+        return list(await _listing(cluster, broker))
+
+    async def attempt(_: list[None]) -> Results[None, list[list[str]]]:
+        # Groups move when a broker leaves, so a retry asks every broker again.
+        await cluster.topics(())
+        return {None: await in_parallel(map(ask, cluster.brokers.values()))}
+
+    listings = whole(await cluster.retrying([None], attempt))[None]
+    return sorted({group for listing in listings for group in listing})
+
+
+async def read_groups(
+    cluster: KafkaCluster, group_ids: Collection[str], advance: Callable[[int], None] | None = None
+) -> Results[str, Group]:
+    """Each group, or its error: `RemoteResourceNotFoundError` if it does not exist.
+
+    Args:
+        advance: called with the number of groups that were just read.
+    """
+    results: Results[str, Group] = {}
+    ids = list(dict.fromkeys(group_ids))
+    for at in range(0, len(ids), _GROUPS_AT_ONCE):
+        some = ids[at : at + _GROUPS_AT_ONCE]
+        results |= await cluster.at_coordinators(some, partial(_read, cluster))
+        if advance:
+            advance(len(some))
+    return results
+
+
+async def measure_lag(
+    cluster: KafkaCluster, groups: Collection[Group], topic: str | None = None
+) -> dict[str, list[PartitionLag]]:
+    """By group id, its partitions in one topic or in all. One without a leader has an error and no lag."""
+    keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
+    starts, ends = await in_parallel(cluster.offsets(keys, each) for each in (EARLIEST, LATEST))
+
+    def measured(group: Group, key: PartitionKey) -> PartitionLag:
+        offset, start, end = group.offsets.get(key), starts[key], ends[key]
+        lag = group.share_lags.get(key)
+        if lag is None and offset is not None and isinstance(end, int):
+            lag = max(0, end - offset)
+        return PartitionLag(
+            topic=key[0],
+            partition=key[1],
+            offset=offset,
+            log_start_offset=start if isinstance(start, int) else None,
+            log_end_offset=end if isinstance(end, int) else None,
+            lag=lag,
+            error=next((each for each in (end, start) if isinstance(each, AquiferError)), None),
+        )
+
+    return {
+        group.group_id: [measured(group, key) for key in group.partitions if key in keys]
+        for group in groups
+    }
+
+
+def total_lag(partitions: Collection[PartitionLag]) -> int | None:
+    """None if the group has no offset, or the lag of one is unknown."""
+    lags = [each.lag for each in partitions if each.offset is not None]
+    return None if not lags or None in lags else sum(filter(None, lags))
+
+
+async def write_offsets(
+    cluster: KafkaCluster, group: Group, offsets: Mapping[PartitionKey, int]
+) -> None:
+    """Sets offsets of a group without members, and creates the group if necessary. Idempotent.
+
+    Raises:
+        AquiferError: an offset was refused; the message says if others were not.
+    """
+    is_share = group.kind == SHARE
+
+    async def ask(coordinator: Address, _: list[str]) -> Results[str, None]:
+        send = _alter_start_offsets if is_share else _commit
+        codes = await send(cluster, coordinator, group.group_id, offsets)
+        if refused := [code for code in codes if code]:
+            error = refusal(group_subject(group.group_id), refused[0])
+            changed = len(codes) - len(refused)
+            raise extended(error, f"{changed} other offsets were set") if changed else error
+        return {group.group_id: None}
+
+    whole(await cluster.at_coordinators([group.group_id], ask))
+
+
+async def _commit(
+    cluster: KafkaCluster, coordinator: Address, group_id: str, offsets: Mapping[PartitionKey, int]
+) -> list[Any]:
+    topics = [
+        {
+            "name": name,
+            "partitions": [
+                {
+                    "partition_index": n,
+                    "committed_offset": offsets[name, n],
+                    "committed_metadata": "",
+                }
+                for n in numbers
+            ],
+        }
+        for name, numbers in by_topic(offsets).items()
+    ]
+    response = await cluster.ask(
+        coordinator, "offset_commit", group_id=group_id, member_id="", topics=topics
+    )
+    return [each.error_code for topic in response.topics for each in topic.partitions]
+
+
+async def _alter_start_offsets(
+    cluster: KafkaCluster, coordinator: Address, group_id: str, offsets: Mapping[PartitionKey, int]
+) -> list[Any]:
+    topics = [
+        {
+            "topic_name": name,
+            "partitions": [
+                {"partition_index": n, "start_offset": offsets[name, n]} for n in numbers
+            ],
+        }
+        for name, numbers in by_topic(offsets).items()
+    ]
+    response = await cluster.ask(
+        coordinator, "alter_share_group_offsets", group_id=group_id, topics=topics
+    )
+    if response.error_code:
+        raise refusal(group_subject(group_id), response.error_code, response.error_message)
+    return [each.error_code for topic in response.responses for each in topic.partitions]
+
+
+async def _listing(cluster: KafkaCluster, broker: Address) -> dict[str, Any]:
+    response = await cluster.ask(broker, "list_groups")
+    if response.error_code:
+        raise refusal("listing groups", response.error_code)
+    return {each.group_id: each for each in response.groups}
+
+
+async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> Results[str, Group]:
+    results = await _describe(cluster, coordinator, ids)
+    groups = {key: each for key, each in results.items() if isinstance(each, Group)}
+    for request, is_share in (("offset_fetch", False), ("describe_share_group_offsets", True)):
+        wanted = [
+            {"group_id": key, "topics": None}
+            for key, group in groups.items()
+            if (group.kind == SHARE) is is_share
+        ]
+        if wanted:
+            for each in (await cluster.ask(coordinator, request, groups=wanted)).groups:
+                results[each.group_id] = _with_offsets(groups[each.group_id], each)
+    return results
+
+
+async def _describe(
+    cluster: KafkaCluster, coordinator: Address, ids: list[str]
+) -> Results[str, Group]:
+    """Each type has its own request, which answers "not found" for the other types."""
+    results: Results[str, Group] = {}
+    for kind, request, name in _DESCRIPTIONS:
+        if not (left := tuple(each for each in ids if each not in results)):
+            return results
+        fields = {name: left, "include_authorized_operations": False}
+        try:
+            response = await cluster.ask(coordinator, request, **fields)
+        except UnsupportedError:
+            continue
+        for each in response.groups:
+            if each.error_code and each.error_code not in _OTHER_TYPE:
+                results[each.group_id] = refusal(group_subject(each.group_id), each.error_code)
+            elif not each.error_code and each.group_state != "Dead":
+                results[each.group_id] = _group(kind, each)
+    if left := tuple(each for each in ids if each not in results):
+        listed = await _listing(cluster, coordinator)
+        results |= {each: _undescribed(each, listed.get(each)) for each in left}
+    return results
+
+
+def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
+    if listed is None:
+        return RemoteResourceNotFoundError(
+            f"{group_subject(group_id)} does not exist; see `aquifer groups list`",
+            reason=ErrorReason.GROUP_NOT_FOUND,
+        )
+    kind = getattr(listed, "group_type", "classic").lower()
+    return Group(group_id=group_id, kind=kind, state=listed.group_state, members=None)
+
+
+def _group(kind: str, described: Any) -> Group:
+    from aquifer_admin.kafka.wire import assigned_partitions  # noqa: PLC0415
+
+    def held(member: Any) -> Iterable[PartitionKey]:
+        if kind != "classic":
+            topics = member.assignment.topic_partitions
+            return ((each.topic_name, number) for each in topics for number in each.partitions)
+        # Kafka Connect and others use classic groups with assignments of their own.
+        is_consumer = described.protocol_type == "consumer"
+        return assigned_partitions(member.member_assignment) if is_consumer else ()
+
+    members = (
+        Member(
+            member_id=each.member_id,
+            instance_id=getattr(each, "group_instance_id", getattr(each, "instance_id", None)),
+            client_id=each.client_id,
+            host=each.client_host.removeprefix("/"),
+            partitions=tuple(sorted(held(each))),
+        )
+        for each in sorted(described.members, key=lambda each: (each.client_id, each.member_id))
+    )
+    return Group(
+        group_id=described.group_id, kind=kind, state=described.group_state, members=tuple(members)
+    )
+
+
+def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
+    if fetched.error_code:
+        return refusal(group_subject(group.group_id), fetched.error_code)
+    is_share = group.kind == SHARE
+    offsets, lags = {}, {}
+    for topic in fetched.topics:
+        for each in topic.partitions:
+            if each.error_code:
+                return refusal(group_subject(group.group_id), each.error_code)
+            key = (topic.topic_name if is_share else topic.name, each.partition_index)
+            if (offset := each.start_offset if is_share else each.committed_offset) >= 0:
+                offsets[key] = offset
+                if getattr(each, "lag", -1) >= 0:
+                    lags[key] = each.lag
+    return replace(group, offsets=offsets, share_lags=lags)

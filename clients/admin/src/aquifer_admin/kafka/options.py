@@ -1,0 +1,62 @@
+"""The options of commands that talk to Kafka listeners."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+_PANEL = "Kafka connection"
+
+BootstrapOption = Annotated[
+    str | None,
+    typer.Option(
+        "--bootstrap",
+        "--bootstrap-server",
+        envvar="AQUIFER_ADMIN_BOOTSTRAP",
+        metavar="HOST:PORT[,...]",
+        help="Brokers, also of Apache Kafka. Default: ask the metadata service.",
+        rich_help_panel=_PANEL,
+    ),
+]
+ConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--command-config",
+        envvar="AQUIFER_ADMIN_COMMAND_CONFIG",
+        metavar="FILE",
+        help="Client properties, such as the SASL login.",
+        rich_help_panel=_PANEL,
+    ),
+]
+PropertyOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--property",
+        metavar="KEY=VALUE",
+        help="A client property, which overrides the file; repeatable.",
+        rich_help_panel=_PANEL,
+    ),
+]
+TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
+
+
+def separator_bytes(text: str | None) -> bytes | None:
+    r"""The value of `--key-separator`, in which `\t` stands for a tab."""
+    if text is not None and (not text or "\n" in text):
+        raise typer.BadParameter(
+            r"give text without a line break, such as : or \t", param_hint="--key-separator"
+        )
+    return None if text is None else text.replace(r"\t", "\t").encode()
+
+
+def at_most_one(given: Mapping[str, object]) -> list[str]:
+    """The names of the options that have a value other than None or False.
+
+    Raises:
+        BadParameter: there are several.
+    """
+    names = [name for name, value in given.items() if value is not None and value is not False]
+    if names[1:]:
+        raise typer.BadParameter(f"{names[0]} and {names[1]} cannot be used together")
+    return names

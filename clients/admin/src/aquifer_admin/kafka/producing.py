@@ -1,0 +1,185 @@
+"""Sends records with librdkafka's idempotent producer, and keeps account of what is stored."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from aquifer_core.errors import AquiferError, DeadlineExceededError
+from confluent_kafka import KafkaError, KafkaException, Message, Producer
+
+from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.failures import client_failure
+from aquifer_admin.kafka.lines import Line
+
+DEFAULT_BATCH_BYTES: Final = 1_048_588
+"""Kafka's default `max.message.bytes`."""
+
+_RECORD_OVERHEAD_BYTES: Final = 61 + 19
+"""A batch's header, and the most that its first record adds to key, value and headers."""
+_HEADER_OVERHEAD_BYTES: Final = 10
+_QUEUE_BYTES: Final = 64 << 20
+_LARGEST_REQUEST_BYTES: Final = 1_000_000_000
+
+
+@dataclass(slots=True, kw_only=True)
+class Stored:
+    """The acknowledged records of a partition. Other producers' records can lie between them."""
+
+    records: int = 0
+    first_offset: int | None = None
+    last_offset: int | None = None
+
+
+class Sender:
+    """A producer for one topic.
+
+    Args:
+        batch_bytes: the topic's `max.message.bytes`.
+        partition: None lets the key choose, as in Kafka's Java client.
+
+    Attributes:
+        most_bytes: of a record's key and value together.
+        stored: by partition.
+        size_bytes: of the stored keys and values.
+    """
+
+    def __init__(
+        self,
+        cluster: KafkaCluster,
+        tuning: Mapping[str, str],
+        *,
+        topic: str,
+        batch_bytes: int,
+        partition: int | None,
+        headers: Sequence[tuple[str, bytes]],
+    ) -> None:
+        batch_bytes = min(batch_bytes, _LARGEST_REQUEST_BYTES - 1_000)
+        overhead = sum(_HEADER_OVERHEAD_BYTES + len(k.encode()) + len(v) for k, v in headers)
+        self.most_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - overhead)
+        self.stored: dict[int, Stored] = {}
+        self.size_bytes = 0
+        self._topic = topic
+        self._patience_s = PATIENCE * cluster.timeout_s
+        self._progress_at = time.monotonic()
+        self._unconfirmed: set[int] = set()
+        self._in_flight = 0
+        self._failure: AquiferError | None = None
+        self._last_error = ""
+        self._producer = create_client(
+            Producer,
+            defaults=cluster.client_properties()
+            | {
+                "enable.idempotence": True,
+                "partitioner": "murmur2_random",
+                "batch.size": max(1, min(batch_bytes, 1_000_000)),
+                "message.max.bytes": batch_bytes + 1_000,
+                "queue.buffering.max.kbytes": max(_QUEUE_BYTES, 2 * batch_bytes) >> 10,
+                # The time in the queue says nothing about the brokers; `check` watches progress.
+                "message.timeout.ms": 0,
+            },
+            tuning=tuning,
+            required={"error_cb": self._note, "delivery.report.only.error": False},
+        )
+        self._produce: Callable[..., None] = partial(
+            self._producer.produce,
+            topic,
+            partition=-1 if partition is None else partition,
+            headers=list(headers) or None,
+        )
+
+    @property
+    def records(self) -> int:
+        """How many are stored."""
+        return sum(each.records for each in self.stored.values())
+
+    async def send(self, line: Line) -> None:
+        """Queues a record, and waits while the queue is full.
+
+        Raises:
+            AquiferError: as `check`.
+        """
+        number, key, value = line
+        if not self._in_flight:
+            self._progress_at = time.monotonic()
+        while True:
+            try:
+                self._produce(value, key, on_delivery=partial(self._delivered, number))
+                break
+            except BufferError:
+                self.check()
+                await asyncio.sleep(IDLE_S)
+            except KafkaException as error:
+                # A fatal error, such as a missing ACL, tells more than the refusal that follows it.
+                self.check()
+                raise client_failure(f"line {number}", error.args[0]) from error
+        self._in_flight += 1
+        self._unconfirmed.add(number)
+
+    def check(self) -> None:
+        """Takes in acknowledgements.
+
+        Raises:
+            AquiferError: a record was refused, or none has been acknowledged for too long.
+        """
+        self._poll()
+        if self._failure:
+            raise self._failure
+        if self._in_flight and time.monotonic() - self._progress_at > self._patience_s:
+            raise DeadlineExceededError(
+                f"topic {self._topic!r} acknowledged nothing for {self._patience_s:g} s{self._last_error};"
+                " see `aquifer status`, or increase --timeout"
+            )
+
+    async def drain(self) -> None:
+        """Waits until every record is acknowledged or refused, or the brokers make no progress."""
+        self._poll()
+        while self._in_flight and time.monotonic() - self._progress_at <= self._patience_s:
+            if self._failure:
+                self.discard_queued()
+            await asyncio.sleep(IDLE_S)
+            self._poll()
+
+    def discard_queued(self) -> None:
+        """Gives up the records that have not been sent."""
+        self._producer.purge(in_queue=True, in_flight=False, blocking=False)
+
+    def account(self) -> str:
+        """What a user needs to resume after a failure."""
+        if not self._unconfirmed:
+            return f"records produced: {self.records:,}"
+        return (
+            f"records produced: {self.records:,};"
+            f" line {min(self._unconfirmed)} and later ones may be missing"
+        )
+
+    def _poll(self) -> None:
+        try:
+            self._producer.poll(0)
+        except KafkaException as error:
+            self._failure = self._failure or client_failure(f"topic {self._topic!r}", error.args[0])
+
+    def _delivered(self, number: int, error: KafkaError | None, message: Message) -> None:
+        self._in_flight -= 1
+        if error:
+            self._failure = self._failure or client_failure(f"line {number}", error)
+            return
+        self._progress_at = time.monotonic()
+        self._unconfirmed.remove(number)
+        self.size_bytes += len(message) + len(message.key() or b"")
+        partition = message.partition() or 0
+        if (stored := self.stored.get(partition)) is None:
+            stored = self.stored[partition] = Stored()
+        stored.records += 1
+        # The acknowledgement of a repeated batch can lack its offset.
+        if (offset := message.offset()) is not None and offset >= 0:
+            stored.last_offset = offset
+            if stored.first_offset is None:
+                stored.first_offset = offset
+
+    def _note(self, error: KafkaError) -> None:
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:
+            self._last_error = f" (last error: {error.str()})"

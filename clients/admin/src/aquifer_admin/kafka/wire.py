@@ -1,0 +1,218 @@
+"""Single Kafka requests: kio's messages on aiokafka's connections, which do TLS and SASL.
+
+No Python client has the admin requests of share groups, and librdkafka reports a refused connection
+or login only as a timeout. Import this module on use: kio would slow down the start of every command.
+"""
+
+import asyncio
+import dataclasses
+import functools
+import io
+import logging
+import os
+import ssl
+import typing
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any, Final
+
+from aiokafka import errors  # type: ignore[import-untyped]
+from aiokafka.conn import create_conn  # type: ignore[import-untyped]
+from aiokafka.protocol import api  # type: ignore[import-untyped]
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidConfigurationError,
+    UnauthenticatedError,
+    UnavailableError,
+)
+from kio.index import load_request_schema, load_response_from_request
+from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
+from kio.schema.index import api_key_map
+from kio.serial import entity_reader, entity_writer
+from kio.serial.errors import SerialError
+
+from aquifer_admin.kafka.failures import UnreachableError, UnsupportedError
+from aquifer_admin.kafka.settings import CLIENT_ID, Address, Security, address_text
+
+# It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
+logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
+
+_API_KEYS: Final = {name: key for key, name in api_key_map.items()}
+_VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
+    "alter_share_group_offsets": (0,),
+    "consumer_group_describe": (0,),
+    "describe_configs": (4,),
+    "describe_groups": (5,),
+    "describe_share_group_offsets": (1, 0),
+    "find_coordinator": (4,),
+    "list_groups": (5, 4),
+    "list_offsets": (7,),
+    "metadata": (12,),
+    "offset_commit": (8,),
+    "offset_fetch": (8,),
+    "share_group_describe": (1,),
+}
+"""By preference. All are flexible versions, and the versions of a request have the same fields."""
+
+
+class Connections:
+    """One connection per address, opened on first use and after a failure."""
+
+    def __init__(self, security: Security, timeout_s: float) -> None:
+        self.security = security
+        self._timeout_s = timeout_s
+        self._open: dict[Address, Any] = {}
+        self._opening: defaultdict[Address, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def ask(self, address: Address, request: str, **fields: Any) -> Any:
+        """Sends a request once. It has kio's name and fields, with mappings for nested entities.
+
+        Raises:
+            UnavailableError: there was no response in time.
+            UnauthenticatedError: the login or the broker's certificate was refused.
+            UnsupportedError: the broker is too old.
+        """
+        with self._translated(address):
+            async with asyncio.timeout(self._timeout_s):
+                connection = await self._connection(address)
+                try:
+                    return await connection.send(_Request(address, request, fields))
+                except asyncio.CancelledError:
+                    # Later responses would wait behind this one.
+                    connection.close()
+                    raise
+
+    async def close(self) -> None:
+        """Closes all connections."""
+        if closing := [each.close() for each in self._open.values()]:
+            await asyncio.wait(closing, timeout=1.0)
+
+    async def _connection(self, address: Address) -> Any:
+        async with self._opening[address]:
+            if address in self._open and not self._open[address].connected():
+                self._open.pop(address).close()
+            if address not in self._open:
+                self._open[address] = await create_conn(
+                    *address,
+                    client_id=CLIENT_ID,
+                    request_timeout_ms=2000 * self._timeout_s,
+                    **self.security.aiokafka,
+                )
+            return self._open[address]
+
+    @contextmanager
+    def _translated(self, address: Address) -> Iterator[None]:
+        where = f"broker at {address_text(address)}"
+        closed = UnavailableError(
+            f"{where}: it closed the {self.security.protocol} connection; if its listener uses another"
+            " protocol or needs a login, set that with --command-config or --property",
+            reason=ErrorReason.PEER_UNAVAILABLE,
+        )
+        try:
+            yield
+        except ssl.SSLCertVerificationError as error:
+            raise UnauthenticatedError(
+                f"{where}: its certificate is not trusted ({error.verify_message}); check --tls-ca"
+                " or ssl.ca.location"
+            ) from error
+        except errors.UnsupportedSaslMechanismError as error:
+            raise UnauthenticatedError(
+                f"{where}: it does not offer {self.security.aiokafka['sasl_mechanism']}; check sasl.mechanism"
+            ) from error
+        except errors.IllegalSaslStateError as error:
+            raise InvalidConfigurationError(
+                f"{where}: its listener does not use SASL; check security.protocol"
+            ) from error
+        except (ssl.SSLError, ConnectionResetError, errors.KafkaConnectionError) as error:
+            raise closed from error
+        except TimeoutError as error:
+            raise UnreachableError(
+                f"{where}: no response in {self._timeout_s:g} s; check the address, or increase --timeout",
+                reason=ErrorReason.DEADLINE_EXCEEDED,
+            ) from error
+        except (OSError, UnicodeError) as error:
+            raise UnreachableError(
+                f"{where}: unreachable ({_cause(error)}); start it, or set its address with --bootstrap"
+            ) from error
+        except errors.KafkaError as error:
+            if getattr(error, "errno", None) != 58:  # SASL_AUTHENTICATION_FAILED
+                raise closed from error
+            raise UnauthenticatedError(
+                f"{where}: it refused the login; check the user and password in --command-config"
+            ) from error
+
+
+def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
+    """From a classic consumer's assignment; none if it has another format."""
+    try:
+        # The version comes first, and later versions only append fields.
+        parsed, _ = entity_reader(ConsumerProtocolAssignment)(assignment, 2)
+    except (SerialError, ValueError):
+        return []
+    return [(each.topic, n) for each in parsed.assigned_partitions for n in each.partitions]
+
+
+class _Request:
+    """What aiokafka's connection needs of a request."""
+
+    def __init__(self, address: Address, name: str, fields: Mapping[str, Any]) -> None:
+        self.API_KEY = _API_KEYS[name]
+        self._address = address
+        self._name = name
+        self._fields = fields
+
+    def prepare(self, versions: Mapping[int, tuple[int, int]]) -> "_Request":
+        lowest, highest = versions.get(self.API_KEY, (0, -1))
+        usable = [each for each in _VERSIONS[self._name] if lowest <= each <= highest]
+        if not usable:
+            raise UnsupportedError(
+                f"broker at {address_text(self._address)} does not support"
+                f" {self._name.title().replace('_', '')}; upgrade it"
+            )
+        self.API_VERSION = usable[0]
+        self._schema = load_request_schema(self.API_KEY, self.API_VERSION)
+        read = entity_reader(load_response_from_request(self._schema))
+        self.RESPONSE_TYPE = SimpleNamespace(decode=lambda body: read(body.read(), 0)[0])
+        return self
+
+    def build_request_header(self, correlation_id: int, client_id: str) -> Any:
+        return api.RequestHeader_v2(self, correlation_id, client_id)
+
+    def parse_response_header(self, response: io.BytesIO) -> Any:
+        return api.ResponseHeader_v1.decode(response)
+
+    def encode(self) -> bytes:
+        body = io.BytesIO()
+        entity_writer(self._schema)(body, _entity(self._schema, self._fields))
+        return body.getvalue()
+
+
+def _entity(schema: Any, fields: Mapping[str, Any]) -> Any:
+    values = dict(fields)
+    for name, item in _nested(schema).items():
+        if values[name] is not None:
+            values[name] = tuple(_entity(item, each) for each in values[name])
+    return schema(**values)
+
+
+@functools.cache
+def _nested(schema: Any) -> dict[str, Any]:
+    """The item type of each field that is an array of entities."""
+    found = {}
+    for name, hint in typing.get_type_hints(schema).items():
+        for array in (hint, *typing.get_args(hint)):
+            if typing.get_origin(array) is tuple:
+                item = typing.get_args(array)[0]
+                if dataclasses.is_dataclass(item):
+                    found[name] = item
+    return found
+
+
+def _cause(error: OSError | UnicodeError) -> str:
+    if isinstance(error, UnicodeError):
+        return "invalid host name"
+    if error.errno is not None and error.errno > 0:
+        return os.strerror(error.errno)
+    return error.strerror or "no address of the host accepts connections"
