@@ -10,10 +10,13 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin.commands import (
     access,
+    consume,
     cost,
+    groups,
     keys,
     metadata,
     partitions,
+    produce,
     scrub,
     segments,
     status,
@@ -34,11 +37,14 @@ app = typer.Typer(
 app.add_typer(topics.app, name="topics")
 app.add_typer(segments.app, name="segments")
 app.add_typer(partitions.app, name="partitions")
+app.add_typer(groups.app, name="groups")
 app.add_typer(store.app, name="store")
 app.add_typer(access.app, name="access")
 app.add_typer(keys.app, name="keys")
 app.add_typer(metadata.app, name="metadata")
 status.add_to(app)
+produce.add_to(app)
+consume.add_to(app)
 scrub.add_to(app)
 why.add_to(app)
 cost.add_to(app)

@@ -49,6 +49,7 @@ class Credentials:
         self.users_file = self._file("users.properties", lambda: f"{_ADMIN}={_secret()}")
         self.java_client_file = self.folder / "client.properties"
         self.librdkafka_file = self.folder / "librdkafka.properties"
+        self.command_file = self.folder / "command.properties"
         self.plugin_file = self.folder / "plugin.properties"
 
     def admit_coordinator(self) -> None:
@@ -95,8 +96,9 @@ class Credentials:
         return self._tls("client") | {"token.file": str(self.token_file(role))}
 
     def cli_environment(self, role: str) -> dict[str, str]:
-        """Variables of the `aquifer` command."""
-        return {
+        """Variables of the `aquifer` command. Only an operator gets the Kafka login."""
+        login = {"AQUIFER_ADMIN_COMMAND_CONFIG": str(self.command_file)}
+        return (login if role == Role.OPERATOR else {}) | {
             "AQUIFER_ADMIN_TLS_CA": str(self.ca_file),
             "AQUIFER_ADMIN_TLS_CERTIFICATE": str(self.pem_file("client")),
             "AQUIFER_ADMIN_TLS_KEY": str(self.pem_file("client")),
@@ -129,6 +131,8 @@ class Credentials:
         }
         write_private(self.java_client_file, format_properties(servers | java).decode())
         write_private(self.plugin_file, format_properties(self.plugin_properties()).decode())
+        # Without addresses: the command asks the metadata service which brokers are running.
+        write_private(self.command_file, format_properties(self.librdkafka()).decode())
         # librdkafka's tools do not read Java's escapes.
         lines = (f"{key}={value}\n" for key, value in (servers | self.librdkafka()).items())
         write_private(self.librdkafka_file, "".join(lines))
