@@ -1,0 +1,1 @@
+"""The load of brokers, and plans that move replicas between them."""

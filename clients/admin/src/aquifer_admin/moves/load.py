@@ -1,0 +1,84 @@
+"""The brokers by rack, with what each one holds."""
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass
+from typing import Literal
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.config.topic import is_coordinated, is_true
+
+from aquifer_admin.connection import Session
+from aquifer_admin.moves.log_sizes import Replica, read_log_sizes, total_size
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerLoad:
+    """A registered broker.
+
+    Attributes:
+        rack: its zone; None if it names none.
+        address: of its first listener.
+        state: `down` without a lease. After `aquifer brokers drain` a running broker is `draining`
+            until it has no replicas, then `drained`.
+        replicas, leaders: of classic and leader-based topics.
+        homes: the coordinated partitions whose home it is.
+        log_bytes: the local logs of its classic topics; None if unknown.
+    """
+
+    broker_id: int
+    rack: str | None
+    address: str | None
+    state: Literal["up", "down", "draining", "drained"]
+    stateless: bool
+    replicas: int
+    leaders: int
+    homes: int
+    log_bytes: int | None
+
+
+async def read_broker_loads(
+    session: Session, snapshot: pb.ClusterSnapshot, *, sizes: bool = True
+) -> list[BrokerLoad]:
+    """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
+    hosted: defaultdict[int, list[Replica]] = defaultdict(list)
+    leaders: Counter[int] = Counter()
+    homes: Counter[int] = Counter()
+    for topic in snapshot.topics:
+        if is_coordinated(topic.configs):
+            homes.update(each.leader for each in topic.partitions)
+            continue
+        for each in topic.partitions:
+            leaders[each.leader] += 1
+            for broker_id in each.replicas:
+                hosted[broker_id].append((topic.name, each.partition, broker_id))
+    everything = (replica for replicas in hosted.values() for replica in replicas)
+    known = await read_log_sizes(session, snapshot, everything) if sizes else {}
+    drained = drained_brokers(snapshot)
+
+    def load(broker: pb.Broker) -> BrokerLoad:
+        own = hosted[broker.broker_id]
+        leaving: Literal["draining", "drained"] = "draining" if own else "drained"
+        return BrokerLoad(
+            broker_id=broker.broker_id,
+            rack=broker.rack or None,
+            address=next((f"{each.host}:{each.port}" for each in broker.endpoints), None),
+            state=(leaving if broker.broker_id in drained else "up") if broker.alive else "down",
+            stateless=STATELESS_FEATURE in broker.features,
+            replicas=len(own),
+            leaders=leaders[broker.broker_id],
+            homes=homes[broker.broker_id],
+            log_bytes=total_size(map(known.get, own)),
+        )
+
+    return list(map(load, sorted(snapshot.brokers, key=lambda each: (each.rack, each.broker_id))))
+
+
+def drained_brokers(snapshot: pb.ClusterSnapshot) -> frozenset[int]:
+    """The brokers that `aquifer brokers drain` has marked."""
+    return frozenset(
+        int(name)
+        for name, each in snapshot.broker_configs.items()
+        if name.isdecimal() and is_true(each.configs, DRAINED_CONFIG)
+    )
