@@ -91,3 +91,16 @@ def test_valid_kafka_names_are_accepted() -> None:
     for name in ("a", "A-b_c.9", "a" * 249, "__consumer_offsets", "..."):
         check_topic_name(name)
     assert collision_name("a.b") == collision_name("a_b")
+
+
+@pytest.mark.parametrize(("factor", "used"), [(2, {0, 2}), (3, {0, 1, 2})])
+def test_a_drained_broker_gets_replicas_only_if_the_others_are_too_few(factor, used):
+    placed = spread(
+        brokers([""] * 3),
+        first_partition=0,
+        count=6,
+        replication_factor=factor,
+        start=0,
+        drained={1},
+    )
+    assert {one for each in placed.values() for one in each} == used

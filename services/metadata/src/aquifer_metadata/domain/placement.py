@@ -1,9 +1,9 @@
 """Replica placement of new partitions."""
 
-from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 
 from aquifer_core.bounds.stored import REPLICAS
+from aquifer_core.cluster_metadata.ring import fixed_replicas, rack_alternated, shifted_replicas
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE, BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.text.escaping import shortened
@@ -79,6 +79,7 @@ def spread(
     replication_factor: int,
     start: int,
     fixed_followers: bool = False,
+    drained: Collection[int] = (),
 ) -> dict[int, tuple[int, ...]]:
     """Assign replicas of `count` partitions: leaders round-robin, followers shifted each round.
 
@@ -89,11 +90,14 @@ def spread(
         start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
         fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
             partitions of few leaders, so its WAL files need few commit requests.
+        drained: brokers that are being retired. They get replicas only if the others are too few.
 
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
     """
-    ring = _rack_alternated([each for each in brokers if not each.is_stateless])
+    able = [each for each in brokers if not each.is_stateless]
+    staying = [each for each in able if each.broker_id not in drained]
+    ring = rack_alternated(staying if 0 < replication_factor <= len(staying) else able)
     if not 0 < replication_factor <= len(ring):
         problem = (
             f"replication factor {replication_factor} is not possible with {len(ring)} live brokers"
@@ -105,7 +109,7 @@ def spread(
             )
         raise InvalidRequestError(problem, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
     size = len(ring)
-    choose = _fixed_replicas if fixed_followers else _replicas
+    choose = fixed_replicas if fixed_followers else shifted_replicas
     return {
         partition: choose(ring, start + partition, (start + partition) // size, replication_factor)
         for partition in range(first_partition, first_partition + count)
@@ -154,41 +158,3 @@ def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int
             f" (known: {shortened(str(sorted(known)))})",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
-
-
-def _replicas(ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int) -> tuple[int, ...]:
-    size = len(ring)
-    candidates = [
-        ring[(leader + 1 + (round_ + step) % (size - 1)) % size] for step in range(size - 1)
-    ]
-    chosen = [ring[leader % size]]
-    per_rack = Counter([chosen[0].rack])
-    while len(chosen) < factor:
-        follower = min(candidates, key=lambda broker: per_rack[broker.rack])
-        candidates.remove(follower)
-        chosen.append(follower)
-        per_rack[follower.rack] += 1
-    return tuple(broker.broker_id for broker in chosen)
-
-
-def _fixed_replicas(
-    ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
-) -> tuple[int, ...]:
-    """Only the followers' order varies, so that they share the partitions of a failed leader."""
-    first, *followers = _replicas(ring, leader, 0, factor)
-    shift = round_ % max(1, len(followers))
-    return (first, *followers[shift:], *followers[:shift])
-
-
-def _rack_alternated(brokers: Sequence[BrokerInfo]) -> list[BrokerInfo]:
-    racks: dict[str, deque[BrokerInfo]] = defaultdict(deque)
-    for broker in sorted(brokers, key=lambda broker: broker.broker_id):
-        racks[broker.rack].append(broker)
-    waiting = deque(racks[rack] for rack in sorted(racks))
-    ring = []
-    while waiting:
-        rack = waiting.popleft()
-        ring.append(rack.popleft())
-        if rack:
-            waiting.append(rack)
-    return ring

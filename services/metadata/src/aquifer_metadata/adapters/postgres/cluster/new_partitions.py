@@ -18,7 +18,11 @@ from aquifer_core.ids import KafkaUuid
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import IS_COORDINATED, load_brokers
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    IS_COORDINATED,
+    load_brokers,
+    load_drained_brokers,
+)
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import homes, leadership, placement, stateless
 
@@ -44,6 +48,7 @@ class PartitionFactory:
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
         self._brokers: tuple[BrokerInfo, ...] | None = None
+        self._drained: frozenset[int] | None = None
         self._present: int | None = None
         self._homes: Counter[int] | None = None
 
@@ -182,6 +187,8 @@ class PartitionFactory:
             self._present = (
                 await connection.scalar(select(func.count()).select_from(topic_partition)) or 0
             )
+        if self._drained is None:
+            self._drained = await load_drained_brokers(connection)
         return placement.spread(
             [broker for broker in brokers if broker.alive],
             first_partition=first_partition,
@@ -189,6 +196,7 @@ class PartitionFactory:
             replication_factor=factor,
             start=self._present - first_partition,
             fixed_followers=is_true(configs, DISKLESS_ENABLE),
+            drained=self._drained,
         )
 
     async def _all_brokers(self, connection: AsyncConnection) -> tuple[BrokerInfo, ...]:

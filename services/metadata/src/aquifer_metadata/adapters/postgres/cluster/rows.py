@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple
 
+from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     Endpoint,
@@ -30,6 +31,7 @@ from sqlalchemy import (
     Text,
     Uuid,
     any_,
+    cast,
     func,
     literal,
     select,
@@ -184,6 +186,15 @@ async def load_broker_defaults(connection: AsyncConnection) -> BrokerDefaults:
     named = broker_config.c.name.in_(["", *map(str, static)])
     dynamic = await connection.execute(select(broker_config).where(named))
     return BrokerDefaults(static, {row.name: row.configs for row in dynamic})
+
+
+async def load_drained_brokers(connection: AsyncConnection) -> frozenset[int]:
+    """The brokers that are being retired."""
+    named = broker_config.c.name == cast(broker.c.broker_id, Text)
+    rows = await connection.execute(
+        select(broker.c.broker_id, broker_config.c.configs).where(named)
+    )
+    return frozenset(row.broker_id for row in rows if is_true(row.configs, DRAINED_CONFIG))
 
 
 async def live_broker_epochs(connection: AsyncConnection) -> dict[int, int]:
