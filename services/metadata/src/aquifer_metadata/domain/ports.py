@@ -161,6 +161,10 @@ class ConfigStore(Protocol):
         """
         ...
 
+    async def topic_defaults(self, resource: ConfigResource) -> Mapping[str, str] | None:
+        """The topic defaults in a broker's file; None if it sent none, or is no registered broker."""
+        ...
+
 
 class PartitionStore(Protocol):
     """Leaders, in-sync replicas and replicas of partitions; see `leadership` for the rules.

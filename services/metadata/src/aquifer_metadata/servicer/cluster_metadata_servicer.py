@@ -176,9 +176,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.DescribeConfigsResponse:
         resource = _config_resource(request.resource_type, request.resource_name)
         configs = _shown(resource, await self._stores.configs.describe(resource))
+        defaults = await self._stores.configs.topic_defaults(resource)
+        response = pb.DescribeConfigsResponse(
+            topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults)
+        )
         if request.accepts_omissions:
-            return fit_configs(pb.DescribeConfigsResponse(), configs)
-        return pb.DescribeConfigsResponse(configs=configs)
+            return fit_configs(response, configs)
+        response.configs.update(configs)
+        return response
 
     async def AlterPartition(
         self, request: pb.AlterPartitionRequest, context: Context

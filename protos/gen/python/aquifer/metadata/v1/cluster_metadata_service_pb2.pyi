@@ -1046,21 +1046,27 @@ class DescribeConfigsResponse(_message.Message):
 
     CONFIGS_FIELD_NUMBER: _builtins.int
     OMITTED_CONFIGS_FIELD_NUMBER: _builtins.int
+    TOPIC_DEFAULTS_FIELD_NUMBER: _builtins.int
     omitted_configs: _builtins.int
     """Number of configs left out because the response would exceed 4 MiB. The watch has all."""
     @_builtins.property
     def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Explicitly set configs."""
 
+    @_builtins.property
+    def topic_defaults(self) -> Global___BrokerConfigs:
+        """Of a registered broker, `topic_defaults` as in its registration. Absent: unknown."""
+
     def __init__(
         self,
         *,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         omitted_configs: _builtins.int = ...,
+        topic_defaults: Global___BrokerConfigs | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_defaults", b"topic_defaults"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "omitted_configs", b"omitted_configs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "omitted_configs", b"omitted_configs", "topic_defaults", b"topic_defaults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

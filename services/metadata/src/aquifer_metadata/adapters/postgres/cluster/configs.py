@@ -10,7 +10,7 @@ from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import select, update
+from sqlalchemy import Text, cast, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -23,7 +23,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.tables import broker_config, topic
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
@@ -126,6 +126,14 @@ class SqlConfigStore:
 
     async def describe(self, resource: ConfigResource) -> Mapping[str, str]:
         return await self._database.read(lambda connection: _read(connection, resource))
+
+    async def topic_defaults(self, resource: ConfigResource) -> Mapping[str, str] | None:
+        if resource.type is not ConfigResourceType.BROKER or not resource.name.isdecimal():
+            return None
+        query = select(broker.c.topic_defaults).where(
+            cast(broker.c.broker_id, Text) == resource.name
+        )
+        return await self._database.read(lambda connection: connection.scalar(query))
 
 
 async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mapping[str, str]:
