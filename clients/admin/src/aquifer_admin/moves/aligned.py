@@ -1,0 +1,80 @@
+"""Chooses the replicas of leader-based diskless partitions: all partitions of a leader have the same followers.
+
+A move copies only coordinates, so alignment matters more than the number of moves.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from aquifer_core.cluster_metadata.ring import fixed_replicas, rack_alternated
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+
+from aquifer_admin.moves.draft import Draft
+from aquifer_admin.moves.shares import Shares
+
+
+def place_aligned(drafts: Sequence[Draft], usable: Sequence[BrokerInfo]) -> None:
+    """Changes the open drafts, and closes them. `usable` brokers are enough for each."""
+    ring = rack_alternated(usable)
+    _choose_leaders(drafts, {each.broker_id for each in ring})
+    by_leader: defaultdict[tuple[int, int], list[Draft]] = defaultdict(list)
+    for draft in drafts:
+        by_leader[draft.replicas[0], draft.factor].append(draft)
+    for (leader, factor), led in by_leader.items():
+        if not any(each.is_open for each in led):
+            continue
+        team = _team(ring, leader, factor, [each for each in led if not each.is_open])
+        followers = sorted(team - {leader})
+        for number, draft in enumerate(each for each in led if each.is_open):
+            # The order varies, so that the followers share the partitions of a failed leader.
+            shift = number % max(1, len(followers))
+            is_aligned = draft.before[0] == leader and set(draft.before) == team
+            new = (leader, *followers[shift:], *followers[:shift])
+            draft.replicas = list(draft.before if is_aligned else new)
+            draft.is_forced = draft.is_balanced = False
+
+
+def _choose_leaders(drafts: Sequence[Draft], usable: set[int]) -> None:
+    """Leaves each open draft with just its leader."""
+    leaders = _Leaders(usable)
+    orphans = []
+    for draft in drafts:
+        if draft.is_open and draft.before[0] not in usable:
+            orphans.append(draft)
+            continue
+        if draft.is_open:
+            draft.replicas = [draft.before[0]]
+        leaders.add(draft, draft.replicas[0])
+    for draft in orphans:
+        draft.replicas = [min(usable, key=lambda each: (leaders.weight(draft.topic, each), each))]
+        leaders.add(draft, draft.replicas[0])
+    leaders.even_out()
+
+
+def _team(
+    ring: Sequence[BrokerInfo], leader: int, factor: int, staying: Sequence[Draft]
+) -> frozenset[int]:
+    """A leader with its followers: those of its partitions that stay, or else those that a new topic would get."""
+    racks = {each.broker_id: each.rack for each in ring}
+    of_new_topics = frozenset(fixed_replicas(ring, list(racks).index(leader), 0, factor))
+
+    def spread(team: frozenset[int]) -> list[int]:
+        return sorted(Counter(racks[each] for each in team).values())
+
+    for team, _ in Counter(frozenset(each.replicas) for each in staying).most_common():
+        if team <= racks.keys() and spread(team) == spread(of_new_topics):
+            return team
+    return of_new_topics
+
+
+class _Leaders(Shares):
+    """Any broker can lead, since the followers are chosen afterwards."""
+
+    def allows(self, draft: Draft, giver: int, taker: int) -> bool:
+        return draft.is_balanced or self.is_free(draft, giver, taker)
+
+    def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
+        return giver != draft.before[0]
+
+    def hand_over(self, draft: Draft, giver: int, taker: int) -> None:
+        draft.replicas = [taker]

@@ -1,0 +1,179 @@
+"""Plans reassignments, without I/O. The same cluster and goal always give the same plan.
+
+A move in progress counts as done, so planning again after an interruption adds nothing.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    REPLICATION_FEATURE,
+    BrokerInfo,
+    PartitionInfo,
+    TopicInfo,
+    TopicPartition,
+)
+from aquifer_core.config.topic import diskless_mode, is_coordinated
+from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.text.escaping import shell_word
+
+from aquifer_admin.moves.aligned import place_aligned
+from aquifer_admin.moves.classic import place_classic
+from aquifer_admin.moves.draft import Draft
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Goal:
+    """What a plan is for.
+
+    Attributes:
+        topics: those that may change; empty for all.
+        drained: brokers that must lose their replicas, and get none.
+        replication_factor: of these topics; None keeps each partition's.
+        min_insync_replicas: by topic; needed for each one whose factor is set.
+        balance: also moves replicas that could stay, to even out the load and spread them over racks.
+    """
+
+    topics: frozenset[str] = frozenset()
+    drained: frozenset[int] = frozenset()
+    replication_factor: int | None = None
+    min_insync_replicas: Mapping[str, int] = field(default_factory=dict)
+    balance: bool = False
+
+    def covers(self, topic: str) -> bool:
+        """Whether a topic may change."""
+        return not self.topics or topic in self.topics
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Move:
+    """New replicas for a partition, the preferred leader first."""
+
+    topic: str
+    info: PartitionInfo
+    target: tuple[int, ...]
+
+    @property
+    def name(self) -> TopicPartition:
+        """The partition."""
+        return TopicPartition(topic=self.topic, partition=self.info.partition)
+
+    @property
+    def copies(self) -> tuple[int, ...]:
+        """The brokers that get a replica."""
+        return tuple(each for each in self.target if each not in self.info.replicas)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The moves, by topic and partition.
+
+    Attributes:
+        leaderless: partitions that would have to move, but have no leader to copy from.
+        placement: the replicas of all classic and leader-based partitions once every move has ended.
+    """
+
+    moves: list[Move]
+    leaderless: list[TopicPartition]
+    placement: list[tuple[int, ...]]
+
+
+def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal) -> Plan:
+    """Coordinated topics have no replicas and are left out.
+
+    Only running brokers with a disk get replicas. A partition that is moving, or has a replica on a
+    stopped broker or a failed disk, changes only if it must.
+
+    Raises:
+        InvalidRequestError: there are too few brokers, or the replication factor is not allowed.
+    """
+    usable = [each for each in brokers if _can_host(each) and each.broker_id not in goal.drained]
+    usable_ids = {each.broker_id for each in usable}
+    aligned: list[Draft] = []
+    classic: list[Draft] = []
+    leaderless = []
+    for topic in sorted(topics, key=lambda each: each.name):
+        _check_factor(topic, goal)
+        for info in () if is_coordinated(topic.configs) else topic.partitions:
+            draft = _draft(topic.name, info, goal, usable_ids)
+            if draft.is_forced and info.leader == NO_LEADER:
+                leaderless.append(TopicPartition(topic=topic.name, partition=info.partition))
+                draft.is_forced = False
+            elif draft.is_forced:
+                draft.replicas = [each for each in draft.replicas if each not in goal.drained]
+                _check_enough(draft, usable_ids)
+            can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
+            (aligned if can_align else classic).append(draft)
+    place_aligned(aligned, usable)
+    # After a rebuild, a replica may be on a broker that has not registered yet.
+    racks = {each: "" for draft in classic for each in draft.replicas}
+    racks |= {each.broker_id: each.rack for each in brokers}
+    place_classic(classic, aligned, racks=racks, usable=usable_ids)
+    drafts = sorted(aligned + classic, key=lambda each: (each.topic, each.info.partition))
+    return Plan(
+        moves=[
+            Move(topic=each.topic, info=each.info, target=tuple(each.replicas))
+            for each in drafts
+            if tuple(each.replicas) != each.before
+        ],
+        leaderless=leaderless,
+        placement=[tuple(each.replicas) for each in drafts],
+    )
+
+
+def _can_host(broker: BrokerInfo) -> bool:
+    return broker.alive and not broker.is_stateless and REPLICATION_FEATURE in broker.features
+
+
+def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int]) -> Draft:
+    replicas = info.target_replicas or info.replicas
+    is_covered = goal.covers(topic)
+    factor = (goal.replication_factor if is_covered else None) or len(replicas)
+    is_settled = (
+        info.leader != NO_LEADER
+        and not info.target_replicas
+        and not info.offline_replicas
+        and all(each in usable or each in goal.drained for each in replicas)
+    )
+    return Draft(
+        topic=topic,
+        info=info,
+        replicas=list(replicas),
+        factor=factor,
+        is_forced=is_covered and (factor != len(replicas) or not goal.drained.isdisjoint(replicas)),
+        is_balanced=is_covered and goal.balance and is_settled,
+    )
+
+
+def _check_factor(topic: TopicInfo, goal: Goal) -> None:
+    factor = goal.replication_factor
+    if factor is None or not goal.covers(topic.name):
+        return
+    if is_coordinated(topic.configs):
+        raise _refusal(
+            f"topic {topic.name!r} is coordinated: it has no replicas, and its records are as"
+            " durable as the bucket and PostgreSQL; leave it out"
+        )
+    if factor < (least := goal.min_insync_replicas[topic.name]):
+        raise _refusal(
+            f"replication factor {factor} is below min.insync.replicas={least} of topic"
+            f" {topic.name!r}; use {least} or more, or first run"
+            f" `aquifer topics alter {shell_word(topic.name)} --set min.insync.replicas={factor}`"
+        )
+
+
+def _check_enough(draft: Draft, usable: Collection[int]) -> None:
+    possible = len({*usable, *draft.replicas})
+    if possible >= draft.factor:
+        return
+    lower = f"`aquifer rebalance --topic {shell_word(draft.topic)} --replication-factor {possible}`"
+    raise _refusal(
+        f"topic {draft.topic!r} needs {draft.factor} brokers for its replicas, but only {possible}"
+        " would be available (stopped, drained and stateless ones get none); add or start a broker"
+        + (f", or use {lower}" if possible else "")
+    )
+
+
+def _refusal(text: str) -> InvalidRequestError:
+    return InvalidRequestError(text, reason=ErrorReason.INVALID_REPLICATION_FACTOR)

@@ -1,0 +1,160 @@
+"""Evens out what brokers have of something, such as replicas or leaderships."""
+
+import heapq
+from abc import ABC, abstractmethod
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection
+from functools import cache
+from typing import TypeAlias
+
+from aquifer_admin.moves.draft import Draft
+
+_Step: TypeAlias = tuple[Draft, int, int]
+"""A partition, the broker that gives it, and the one that takes it."""
+_Pick: TypeAlias = Callable[[int, int], Draft | None]
+"""Chooses the partition for a giver and a taker."""
+
+
+class Shares(ABC):
+    """Counts the partitions in which each broker has a role. Subclasses say how the role is handed over."""
+
+    def __init__(self, brokers: Collection[int]) -> None:
+        """Only `brokers` give or take."""
+        self._brokers = sorted(brokers)
+        self._total: Counter[int] = Counter()
+        self._in_topic: defaultdict[str, Counter[int]] = defaultdict(Counter)
+        self._open: defaultdict[int, dict[str, dict[Draft, None]]] = defaultdict(dict)
+        self._tolerated: dict[str, int] = {}
+        self._changed: set[str] = set()
+
+    @abstractmethod
+    def allows(self, draft: Draft, giver: int, taker: int) -> bool:
+        """Whether the role may be handed over."""
+
+    @abstractmethod
+    def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
+        """Whether that adds no work to the plan."""
+
+    @abstractmethod
+    def hand_over(self, draft: Draft, giver: int, taker: int) -> None:
+        """Changes the draft."""
+
+    def tolerated_gap(self, draft: Draft) -> int:
+        """The difference between two shares of a topic that is no reason for a change."""
+        return 1
+
+    def add(self, draft: Draft, broker_id: int) -> None:
+        """Counts a role."""
+        self._total[broker_id] += 1
+        self._in_topic[draft.topic][broker_id] += 1
+        if draft.is_open:
+            self._open[broker_id].setdefault(draft.topic, {})[draft] = None
+            gap = self.tolerated_gap(draft)
+            self._tolerated[draft.topic] = min(gap, self._tolerated.get(draft.topic, gap))
+            self._changed.add(draft.topic)
+
+    def remove(self, draft: Draft, broker_id: int) -> None:
+        """Undoes `add`, for an open draft."""
+        self._total[broker_id] -= 1
+        self._in_topic[draft.topic][broker_id] -= 1
+        del self._open[broker_id][draft.topic][draft]
+
+    def weight(self, topic: str, broker_id: int) -> tuple[int, int]:
+        """Orders brokers by their share of a topic, then of everything."""
+        return self._in_topic[topic][broker_id], self._total[broker_id]
+
+    def move(self, draft: Draft, giver: int, taker: int) -> None:
+        """Hands a role over, and counts that."""
+        self.hand_over(draft, giver, taker)
+        self.remove(draft, giver)
+        self.add(draft, taker)
+
+    def even_out(self) -> None:
+        """Evens out each topic, then the totals as far as that makes no topic less even.
+
+        Every change lowers the sum of the squared shares of a topic, or else that of the totals, so this ends.
+        """
+        while self._changed:
+            topics, self._changed = sorted(self._changed), set()
+            for topic in topics:
+                counts, tolerated = self._in_topic[topic], self._tolerated[topic]
+                if max(counts.values()) > tolerated:
+                    self._level(counts, tolerated, self._pick_in(topic))
+            self._level(self._total, 1, self._pick_anywhere())
+
+    def _level(self, load: Counter[int], tolerated: int, pick: _Pick) -> None:
+        unsettled = list(self._brokers)
+        while unsettled:
+            unsettled.sort(key=lambda each: (load[each], self._total[each], each))
+            takers = {each for each in unsettled if load[unsettled[-1]] - load[each] > tolerated}
+            if not takers:
+                return
+            chain, reached = _chain(unsettled, takers, pick)
+            for step in chain:
+                self.move(*step)
+            if not chain:
+                unsettled = [each for each in unsettled if each not in reached]
+
+    def _pick_in(self, topic: str) -> _Pick:
+        """Prefers free changes. It never returns to a draft that it has ruled out for a pair of brokers."""
+        untried: dict[tuple[int, int], list[Draft]] = {}
+
+        def pick(giver: int, taker: int) -> Draft | None:
+            if not (held := self._open[giver].get(topic)):
+                return None
+            if (giver, taker) not in untried:
+                untried[giver, taker] = sorted(held, key=lambda d: self.is_free(d, giver, taker))
+            drafts = untried[giver, taker]
+            while drafts and not (drafts[-1] in held and self.allows(drafts[-1], giver, taker)):
+                drafts.pop()
+            return drafts[-1] if drafts else None
+
+        return pick
+
+    def _pick_anywhere(self) -> _Pick:
+        """Prefers free changes, then the topic of which the giver has most more than the taker."""
+        pick_in = cache(self._pick_in)
+
+        def rank(topic: str, giver: int, taker: int) -> tuple[bool, int, str] | None:
+            counts = self._in_topic[topic]
+            lead = counts[giver] - counts[taker]
+            draft = pick_in(topic)(giver, taker) if lead > 0 else None
+            return None if draft is None else (not self.is_free(draft, giver, taker), -lead, topic)
+
+        @cache
+        def ranking(giver: int, taker: int) -> list[tuple[bool, int, str]]:
+            return sorted(filter(None, (rank(each, giver, taker) for each in self._open[giver])))
+
+        def pick(giver: int, taker: int) -> Draft | None:
+            heap = ranking(giver, taker)
+            while heap:
+                topic = heap[0][2]
+                if (current := rank(topic, giver, taker)) == heap[0]:
+                    return pick_in(topic)(giver, taker)
+                heapq.heappop(heap)
+                if current is not None:
+                    heapq.heappush(heap, current)
+            return None
+
+        return pick
+
+
+def _chain(
+    brokers: list[int], takers: Collection[int], pick: _Pick
+) -> tuple[list[_Step], Collection[int]]:
+    """The fewest steps from the last of the brokers, which are ordered by load, to one of the takers.
+
+    Also returns the brokers that the search has passed. If there are no steps, none of them can give either.
+    """
+    chains: dict[int, list[_Step]] = {brokers[-1]: []}
+    queue = [brokers[-1]]
+    for giver in queue:
+        for taker in brokers:
+            draft = None if taker in chains else pick(giver, taker)
+            if draft is None or any(draft is step[0] for step in chains[giver]):
+                continue
+            chains[taker] = [*chains[giver], (draft, giver, taker)]
+            if taker in takers:
+                return chains[taker], chains
+            queue.append(taker)
+    return [], chains
