@@ -2,7 +2,9 @@
 
 import asyncio
 
-from aquifer_admin.commands.status import connect_error
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_admin.commands.status import connect_error, kafka_address
+from aquifer_standalone.ports import hold_port
 
 
 async def test_connect_timeout_is_reported_with_its_duration() -> None:
@@ -13,3 +15,11 @@ async def test_connect_timeout_is_reported_with_its_duration() -> None:
         error = await connect_error("127.0.0.1", port, timeout_s=0)
         assert error == f"127.0.0.1:{port}: no connection in 0 s"
         assert await connect_error("127.0.0.1", port, timeout_s=60) is None
+
+
+async def test_a_stopped_broker_is_named_by_its_first_listener() -> None:
+    with hold_port() as clients, hold_port() as brokers:
+        endpoints = [pb.Endpoint(host="127.0.0.1", port=each.number) for each in (clients, brokers)]
+        address, error = await kafka_address(pb.Broker(endpoints=endpoints), timeout_s=60)
+    assert address == f"127.0.0.1:{clients.number}"
+    assert error.startswith(address)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from dataclasses import asdict
 from typing import Any
 
 import typer
@@ -26,6 +27,8 @@ from aquifer_admin.connection import Peer, Role, Session, cause
 from aquifer_admin.coordinated.status import CoordinatorStatus, coordinator_status
 from aquifer_admin.documents import Document
 from aquifer_admin.managed import read_partitions
+from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
+from aquifer_admin.moves.views import as_throttle, moving_tables
 from aquifer_admin.partition_health import (
     count_leaderless,
     is_under_replicated,
@@ -132,6 +135,8 @@ async def _check(session: Session) -> Report:
         unhealthy_partitions(snapshot),
         warnings=warnings + journal.warnings,
         journal=journal,
+        moves=await read_moves(session, snapshot),
+        throttle=throttle_of(snapshot),
     )
 
 
@@ -144,6 +149,8 @@ def _report(
     *,
     warnings: Sequence[str] = (),
     journal: CoordinatorStatus | None = None,
+    moves: Sequence[MoveInProgress] = (),
+    throttle: int | None = None,
 ) -> Report:
     journal = journal or CoordinatorStatus()
     down = [f"{each['service']} at {each['address']}" for each in services if _is_down(each)]
@@ -152,6 +159,7 @@ def _report(
     if partitions is not None and partitions["leaderless_partitions"]:
         down.append(f"{partitions['leaderless_partitions']} partitions without leader")
     ok = not down and not errors
+    moving = list(map(asdict, moves))
     document = {
         "ok": ok,
         "down": down,
@@ -163,6 +171,7 @@ def _report(
         "shards": list(journal.shards),
         "partitions": partitions,
         "unhealthy_partitions": list(unhealthy),
+        "moves": moving,
     }
     parts: list[RenderableType] = [table("Services", _SERVICE, services)]
     if brokers is not None:
@@ -174,6 +183,9 @@ def _report(
         parts.append(table("Unhealthy partitions", _UNHEALTHY, unhealthy[:_MAX_ROWS]))
     if len(unhealthy) > _MAX_ROWS:
         parts.append(f"{len(unhealthy) - _MAX_ROWS} more are listed in the JSON output.")
+    parts += moving_tables(
+        f"Moves in progress, {as_throttle(throttle)}" if throttle else "Moves in progress", moving
+    )
     parts += [*errors, *(f"Warning: {each}" for each in warnings)]
     parts.append("Everything is up." if ok else f"Down: {', '.join(down) or 'see the errors'}.")
     return Report(document=document, body=stacked(*parts), exit_code=int(not ok))
@@ -252,13 +264,7 @@ async def _sample_store(session: Session, storage: Peer) -> str | None:
 
 
 async def _broker(session: Session, broker: cluster_pb2.Broker) -> Document:
-    error = None
-    address = None
-    for endpoint in broker.endpoints:
-        address = f"{endpoint.host}:{endpoint.port}"
-        error = await connect_error(endpoint.host, endpoint.port, session.options.timeout_s)
-        if error is None:
-            break
+    address, error = await kafka_address(broker, session.options.timeout_s)
     log_service: Document = {"state": None, "error": None}
     if broker.broker_log_address:
         log_service = await _health(session.broker(broker.broker_log_address))
@@ -272,6 +278,22 @@ async def _broker(session: Session, broker: cluster_pb2.Broker) -> Document:
         "log_service_state": log_service["state"],
         "error": error or log_service["error"],
     }
+
+
+async def kafka_address(
+    broker: cluster_pb2.Broker, timeout_s: float
+) -> tuple[str | None, str | None]:
+    """The first listener that takes connections, or else the first one with its error.
+
+    The last is the inter-broker listener, whose port may be random.
+    """
+    failures = []
+    for endpoint in broker.endpoints:
+        address = f"{endpoint.host}:{endpoint.port}"
+        if (error := await connect_error(endpoint.host, endpoint.port, timeout_s)) is None:
+            return address, None
+        failures.append((address, error))
+    return failures[0] if failures else (None, None)
 
 
 async def connect_error(host: str, port: int, timeout_s: float) -> str | None:

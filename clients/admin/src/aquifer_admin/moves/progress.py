@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
+from aquifer_core.cluster_metadata.topology import TopicPartition
 
 from aquifer_admin.connection import Session
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
@@ -26,6 +27,11 @@ class MoveInProgress:
     waiting_for: list[int]
     remaining_bytes: int | None
     blocked_by: str | None
+
+    @property
+    def name(self) -> TopicPartition:
+        """The partition."""
+        return TopicPartition(topic=self.topic, partition=self.partition)
 
 
 async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[MoveInProgress]:
@@ -76,9 +82,10 @@ def _obstacle(partition: pb.Partition, behind: list[int], live: set[int]) -> str
         return "the partition has no leader"
     stuck = [each for each in behind if each not in live or each in partition.offline_replicas]
     in_sync_before = sum(each in partition.isr for each in partition.original_replicas)
+    required = min(len(partition.target_replicas), in_sync_before)
     possible = len(partition.target_replicas) - len(stuck)
     for each in stuck:
-        if each not in partition.original_replicas or possible < max(1, in_sync_before):
+        if each not in partition.original_replicas or possible < max(1, required):
             return (
                 f"a disk of broker {each} has failed" if each in live else f"broker {each} is down"
             )

@@ -1,0 +1,120 @@
+"""Starts, follows and cancels moves. The cluster holds all their state, so any step can be repeated."""
+
+import asyncio
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
+from aquifer_core.cluster_metadata.topology import TopicPartition
+from aquifer_core.errors import UnavailableError
+
+from aquifer_admin.cluster import read_snapshot
+from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
+
+_PARTITIONS_PER_CALL = 1_000
+_POLL_S = 1.0
+_PATIENCE_S = 60.0
+"""How long moves may be blocked, or the metadata service away: enough for a restart."""
+
+
+async def set_throttle(metadata: Peer, bytes_per_s: int) -> None:
+    """Limits all moves."""
+    await _set_broker_config(metadata, "", THROTTLE_CONFIG, str(bytes_per_s))
+
+
+async def lift_unused_throttle(metadata: Peer) -> None:
+    """Removes the limit, unless a partition is moving."""
+    snapshot = await read_snapshot(metadata)
+    is_moving = any(each.target_replicas for topic in snapshot.topics for each in topic.partitions)
+    if throttle_of(snapshot) is not None and not is_moving:
+        await _set_broker_config(metadata, "", THROTTLE_CONFIG, None)
+
+
+async def mark_drained(metadata: Peer, broker_id: int, *, drained: bool) -> None:
+    """Keeps new replicas off a broker, or admits them again."""
+    await _set_broker_config(metadata, str(broker_id), DRAINED_CONFIG, "true" if drained else None)
+
+
+async def reassign(metadata: Peer, targets: Mapping[TopicPartition, Sequence[int]]) -> list[str]:
+    """Starts moves; an empty target cancels one. Returns a line for each reason of a refusal."""
+    stub = ClusterMetadataServiceStub(metadata.channel)
+    refused: dict[str, list[TopicPartition]] = {}
+    for batch in _batches(list(targets)):
+        request = pb.ReassignPartitionsRequest(
+            reassignments=[
+                pb.PartitionReassignment(
+                    topic=each.topic, partition=each.partition, replicas=targets[each]
+                )
+                for each in batch
+            ],
+            per_partition=True,
+        )
+        answer = await metadata.ask(stub.ReassignPartitions, request)
+        for name, result in zip(batch, answer.results, strict=True):
+            if result.error_reason:
+                why = f"{result.error_message} ({result.error_reason})"
+                refused.setdefault(why, []).append(name)
+    return [f"{named(names)}: {why}" for why, names in refused.items()]
+
+
+async def await_moves(
+    session: Session,
+    awaited: Container[TopicPartition],
+    on_progress: Callable[[Sequence[MoveInProgress]], None],
+) -> list[MoveInProgress]:
+    """Waits until the moves have ended, or all that are left have been blocked for a while; returns those.
+
+    Raises:
+        UnavailableError: the metadata service has been away for as long.
+    """
+    now_s = asyncio.get_running_loop().time
+    hopeful_s = now_s()
+    while True:
+        try:
+            snapshot = await read_snapshot(session.peer(Role.METADATA))
+        except UnavailableError:
+            if now_s() - hopeful_s > _PATIENCE_S:
+                raise
+        else:
+            left = [each for each in await read_moves(session, snapshot) if each.name in awaited]
+            on_progress(left)
+            if any(each.blocked_by is None for each in left):
+                hopeful_s = now_s()
+            elif not left or now_s() - hopeful_s > _PATIENCE_S:
+                return left
+        await asyncio.sleep(_POLL_S)
+
+
+async def elect_preferred(metadata: Peer, partitions: Sequence[TopicPartition]) -> int:
+    """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
+    stub = ClusterMetadataServiceStub(metadata.channel)
+    elected = 0
+    for batch in _batches(partitions):
+        names = [pb.TopicPartition(topic=each.topic, partition=each.partition) for each in batch]
+        request = pb.ElectLeadersRequest(partitions=names, per_partition=True)
+        answer = await metadata.ask(stub.ElectLeaders, request)
+        elected += sum(each.changed for each in answer.results)
+    return elected
+
+
+def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:
+    """`orders-0`, or `orders-0 and 11 more`."""
+    first = f"{partitions[0].topic}-{partitions[0].partition}"
+    return first if len(partitions) == 1 else f"{first} and {len(partitions) - 1:,} more"
+
+
+def _batches(partitions: Sequence[TopicPartition]) -> Iterable[Sequence[TopicPartition]]:
+    starts = range(0, len(partitions), _PARTITIONS_PER_CALL)
+    return (partitions[start : start + _PARTITIONS_PER_CALL] for start in starts)
+
+
+async def _set_broker_config(metadata: Peer, name: str, key: str, value: str | None) -> None:
+    operation = pb.CONFIG_OPERATION_DELETE if value is None else pb.CONFIG_OPERATION_SET
+    request = pb.AlterConfigsRequest(
+        resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
+        resource_name=name,
+        changes=[pb.ConfigChange(key=key, value=value, operation=operation)],
+    )
+    await metadata.ask(ClusterMetadataServiceStub(metadata.channel).AlterConfigs, request)

@@ -1,0 +1,155 @@
+"""A plan for the cluster as it is, with its cost and its caveats."""
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    PartitionInfo,
+    TopicInfo,
+    TopicPartition,
+)
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.config.topic import is_coordinated
+from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
+
+from aquifer_admin.connection import Session
+from aquifer_admin.documents import Document
+from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
+from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
+from aquifer_admin.moves.progress import throttle_of
+
+DEFAULT_THROTTLE: Final = 50 << 20
+"""Bytes per second and broker."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proposal:
+    """What `--apply` would do.
+
+    Attributes:
+        moves, brokers: the plan as rows.
+        targets: of the planned moves, and of those in progress that serve the same goal.
+        elections: the partitions that are then handed to their preferred leader.
+        throttle: bytes per second and broker; `LONG_MAX` for none.
+    """
+
+    plan: Plan
+    moves: list[Document]
+    brokers: list[Document]
+    targets: dict[TopicPartition, tuple[int, ...]]
+    elections: list[TopicPartition]
+    throttle: int
+    warnings: list[str]
+
+    @property
+    def copy_bytes(self) -> int | None:
+        """What the planned moves copy; None if unknown."""
+        return total_size(each["copy_bytes"] for each in self.moves)
+
+
+async def propose(
+    session: Session, snapshot: pb.ClusterSnapshot, goal: Goal, throttle: int | None
+) -> Proposal:
+    """Changes nothing. Without a `throttle`, moves in progress keep theirs.
+
+    Raises:
+        InvalidRequestError: the goal cannot be reached.
+    """
+    brokers = [each for each in map(broker_from_pb, snapshot.brokers) if not each.is_stateless]
+    topics = list(map(topic_from_pb, snapshot.topics))
+    plan = plan_moves(brokers, topics, goal)
+    partitions = _with_replicas(topics)
+    targets = {
+        name: info.target_replicas
+        for name, info in partitions.items()
+        if info.target_replicas and goal.covers(name.topic) and _serves(info, goal)
+    }
+    targets |= {each.name: each.target for each in plan.moves}
+    displaced = [
+        name
+        for name, info in partitions.items()
+        if goal.balance and goal.covers(name.topic) and info.leader != info.replicas[0] in info.isr
+    ]
+    is_moving = any(each.target_replicas for each in partitions.values())
+    throttle = throttle or (throttle_of(snapshot) if is_moving else None) or DEFAULT_THROTTLE
+    return Proposal(
+        plan=plan,
+        moves=await _move_rows(session, snapshot, plan.moves),
+        brokers=_broker_rows(brokers, [each.replicas for each in partitions.values()], plan),
+        targets=targets,
+        elections=list(dict.fromkeys([*targets, *displaced])),
+        throttle=throttle,
+        warnings=list(_warnings(brokers, goal, plan, is_throttled=throttle != LONG_MAX)),
+    )
+
+
+def _with_replicas(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInfo]:
+    return {
+        TopicPartition(topic=topic.name, partition=each.partition): each
+        for topic in topics
+        if not is_coordinated(topic.configs)
+        for each in topic.partitions
+    }
+
+
+def _serves(moving: PartitionInfo, goal: Goal) -> bool:
+    """A drain does not wait for the moves of other brokers."""
+    is_drain = not goal.balance and goal.replication_factor is None
+    return not is_drain or not goal.drained.isdisjoint(moving.replicas)
+
+
+async def _move_rows(
+    session: Session, snapshot: pb.ClusterSnapshot, moves: list[Move]
+) -> list[Document]:
+    sources = {each.name: (each.topic, each.info.partition, each.info.leader) for each in moves}
+    sizes = await read_log_sizes(
+        session, snapshot, (sources[each.name] for each in moves if each.copies)
+    )
+    return [
+        {
+            "topic": each.topic,
+            "partition": each.info.partition,
+            "original_replicas": list(each.info.original_replicas or each.info.replicas),
+            "target_replicas": list(each.target),
+            "copy_bytes": total_size(sizes.get(sources[each.name]) for _ in each.copies),
+        }
+        for each in moves
+    ]
+
+
+def _broker_rows(
+    brokers: list[BrokerInfo], placement: list[tuple[int, ...]], plan: Plan
+) -> list[Document]:
+    counts = {
+        "replicas": Counter(one for each in placement for one in each),
+        "replicas_after": Counter(one for each in plan.placement for one in each),
+        "preferred_leaders": Counter(each[0] for each in placement),
+        "preferred_leaders_after": Counter(each[0] for each in plan.placement),
+    }
+    return [
+        {"broker_id": each.broker_id, "rack": each.rack or None}
+        | {key: count[each.broker_id] for key, count in counts.items()}
+        for each in sorted(brokers, key=lambda each: (each.rack, each.broker_id))
+    ]
+
+
+def _warnings(
+    brokers: list[BrokerInfo], goal: Goal, plan: Plan, *, is_throttled: bool
+) -> Iterator[str]:
+    staying = [each for each in brokers if each.broker_id not in goal.drained]
+    if down := [each.broker_id for each in staying if not each.alive]:
+        yield f"brokers {down} are down. They get no replicas, and their partitions move only if they must."
+    rackless = [each.broker_id for each in staying if not each.rack]
+    if 0 < len(rackless) < len(staying):
+        yield f"brokers {rackless} have no broker.rack, and count as one more rack."
+    unable = {each.broker_id for each in brokers if THROTTLE_FEATURE not in each.features}
+    if is_throttled and any(unable.intersection((m.info.leader, *m.copies)) for m in plan.moves):
+        yield f"brokers {sorted(unable)} are of an older release. Copies between them are not throttled."
+    for topic, least in goal.min_insync_replicas.items():
+        if goal.replication_factor == least > 1:
+            yield f"with min.insync.replicas={least}, {topic} refuses acks=all while any of its brokers is down."
