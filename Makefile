@@ -8,11 +8,12 @@ MEMBERS := protos libs/core libs/rpc services/storage services/metadata services
 SOURCES := libs services clients deploy tests protos/generate.py
 TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
 DATA ?= data
-BROKERS ?= 3
+BROKERS ?=
 INPUT ?=
 # Set on the command line only: environments often define these names for other purposes.
 STORE :=
 DATABASE :=
+PORT_OFFSET :=
 TARGETS := requests batches wal manifests
 JOBS ?= 2
 # CI gives no second attempt, so a flaky test fails it.
@@ -98,8 +99,8 @@ demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (ne
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
 demo-diskless: setup ## Compare classic, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
-up: setup ## Start a local cluster in the background (DATA=folder, BROKERS=3, STORE=minio|existing, DATABASE=existing)
-	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) --brokers $(BROKERS) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
+up: setup ## Start a local cluster and its console in the background (DATA=folder, BROKERS=3, PORT_OFFSET=10000, STORE=minio|existing, DATABASE=existing)
+	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) $(if $(BROKERS),--brokers $(BROKERS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop the local cluster
 	$(RUN) $(BIN)/aquifer-standalone down --data $(DATA)
 status: setup ## Show the local cluster's processes and addresses

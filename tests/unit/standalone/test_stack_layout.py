@@ -64,3 +64,23 @@ async def test_a_change_of_brokers_that_cannot_work_changes_nothing(build):
     with pytest.raises(PreconditionError, match=r"no broker 2; it has \[1\]"):
         await stack.replace_brokers(1, 2)
     assert stack.log_dir(1).exists()
+
+
+def test_a_stopped_broker_keeps_its_number_and_is_not_started(build, tmp_path):
+    stack = build(brokers=3, stopped_brokers=(2,), broker_overrides={3: {"broker.rack": "b"}})
+    names = [each.name for each in stack.supervisor.status() if "broker" in each.name]
+    assert (names, stack.stopped_brokers) == (["broker-1", "broker-3"], [2])
+    assert stack.address("broker", 1) not in stack.bootstrap
+    assert load_properties(tmp_path / "broker-3.properties")["broker.rack"] == "b"
+    assert describe(stack)["broker_2"] == "stopped"
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_the_console_views_its_own_cluster_whatever_the_shell_has_set(build, secure):
+    stack = build(console=True, secure=secure, otlp_endpoint="http://traces:4317")
+    environment = stack.supervisor.child("console").spec.env
+    assert environment["AQUIFER_ADMIN_METADATA"] == stack.address("metadata")
+    assert environment["AQUIFER_ADMIN_COLLECTOR"] == ""
+    token = environment["AQUIFER_ADMIN_TOKEN_FILE"]
+    assert token == (str(stack.credentials.token_file("viewer")) if secure else "")
+    assert describe(stack)["console"] == f"http://{stack.address('console')}"

@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import io
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,13 @@ from aquifer_rpc.telemetry.log_setup import configure_logging
 from confluent_kafka import KafkaException
 
 from aquifer_standalone.backends import Backends, Database, Store, select_backends
-from aquifer_standalone.background import down, status, up
+from aquifer_standalone.background import add_broker, down, start_broker, status, stop_broker, up
 from aquifer_standalone.demo.diskless_story import run_diskless_demo
 from aquifer_standalone.demo.kafka_story import run_kafka_demo
 from aquifer_standalone.demo.story import run_demo
 from aquifer_standalone.kafka.installation import NEWEST
 from aquifer_standalone.run import run_until_signal
+from aquifer_standalone.stack import MAX_PORT_OFFSET
 
 
 def main() -> None:
@@ -67,6 +69,8 @@ def _parser() -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text)
         command.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
         command.set_defaults(run=lambda a, action=action: action(a.data))
+
+    _add_broker_commands(commands)
 
     demo = commands.add_parser("demo", help="tier a log to object storage and read it back")
     demo.add_argument(
@@ -129,13 +133,33 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _add_broker_commands(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    add = commands.add_parser("add-broker", help="start one more broker in the running cluster")
+    add.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
+    add.add_argument("--rack", type=_rack, metavar="NAME", help="its broker.rack")
+    add.add_argument("--stateless", action="store_true", help="serve only coordinated topics")
+    add.set_defaults(run=lambda a: add_broker(a.data, rack=a.rack, stateless=a.stateless))
+    for name, action, text in (
+        ("stop-broker", stop_broker, "stop one broker and keep its data; `up` leaves it stopped"),
+        ("start-broker", start_broker, "start a stopped broker again"),
+    ):
+        command = commands.add_parser(name, help=text)
+        command.add_argument("number", type=_count, metavar="N", help="as `status` lists it")
+        command.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
+        command.set_defaults(run=lambda a, action=action: action(a.data, a.number))
+
+
 def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
-    parser.add_argument("--brokers", type=_count, default=3, metavar="N")
+    parser.add_argument(
+        "--brokers",
+        type=_count,
+        metavar="N",
+        help="default: 3, or what add-broker and stop-broker have left",
+    )
     parser.add_argument(
         "--coordinators",
         type=_count,
-        default=1,
         metavar="N",
         help="batch coordinators: 0 for no coordinated topics, 2 for a standby (default: 1)",
     )
@@ -150,7 +174,21 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
         help="generate certificates and credentials and require them; the folder then stays secure",
     )
     parser.add_argument(
-        "--otlp", metavar="URL", help="OTLP endpoint for traces and metrics (http://host:port)"
+        "--otlp",
+        metavar="URL",
+        help="send traces and metrics to this OTLP endpoint (http://host:port), not to the console",
+    )
+    parser.add_argument(
+        "--no-console",
+        dest="console",
+        action="store_false",
+        help="start no console, and collect no traces for it",
+    )
+    parser.add_argument(
+        "--port-offset",
+        type=_port_offset,
+        metavar="N",
+        help="add N to every port, such as 10000 for a second cluster (default: the folder's, or 0)",
     )
     parser.add_argument(
         "--store",
@@ -165,7 +203,8 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _options(arguments: argparse.Namespace) -> dict[str, Any]:
-    return {name: getattr(arguments, name) for name in ("secure", "coordinators", "stateless")}
+    names = ("secure", "coordinators", "stateless", "port_offset", "console")
+    return {name: getattr(arguments, name) for name in names}
 
 
 def _backends(arguments: argparse.Namespace) -> Backends:
@@ -176,6 +215,20 @@ def _count(text: str) -> int:
     if not text.isdecimal():
         raise argparse.ArgumentTypeError(f"expected a whole number of 0 or more, got {text!r}")
     return int(text)
+
+
+def _port_offset(text: str) -> int:
+    if (offset := _count(text)) > MAX_PORT_OFFSET:
+        raise argparse.ArgumentTypeError(f"expected at most {MAX_PORT_OFFSET}, got {text}")
+    return offset
+
+
+def _rack(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9._/-]{1,100}", text):
+        raise argparse.ArgumentTypeError(
+            f"expected up to 100 letters, digits and . _ / -, such as eu-west-1a, got {text!r}"
+        )
+    return text
 
 
 if __name__ == "__main__":

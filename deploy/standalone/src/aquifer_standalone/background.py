@@ -11,12 +11,15 @@ from typing import Any
 
 from aquifer_admin.console import EscapingConsole
 from aquifer_core.errors import PreconditionError, UnavailableError
-from rich.table import Table
+from rich.table import Column, Table
 
 from aquifer_standalone.backends import Backends
+from aquifer_standalone.control import Message, send_request
+from aquifer_standalone.layout import select_layout
 from aquifer_standalone.run import STATE_FILE
 from aquifer_standalone.security.credentials import Credentials
 from aquifer_standalone.security.instructions import client_instructions
+from aquifer_standalone.stack import STATELESS
 from aquifer_standalone.supervisor import supervisor_pid
 
 _START_S = 120.0
@@ -30,42 +33,70 @@ _console = EscapingConsole(markup=False)
 
 def up(
     data_dir: Path,
-    brokers: int,
+    brokers: int | None,
     otlp_endpoint: str | None,
     backends: Backends,
     *,
     secure: bool = False,
-    coordinators: int = 1,
+    coordinators: int | None = None,
     stateless: bool = False,
+    port_offset: int | None = None,
+    console: bool = True,
 ) -> int:
     """Starts everything unless it runs already, and prints where clients connect.
 
     Raises:
         UnavailableError: it did not become ready; the text has the end of its log.
-        PreconditionError: `secure` was requested, but it is running without security.
+        PreconditionError: it is running, but not as an option asks for.
     """
+    options = {
+        "--brokers": brokers,
+        "--coordinators": coordinators,
+        "--stateless": stateless or None,
+        "--secure": secure or None,
+        "--otlp": otlp_endpoint or None,
+        "--port-offset": port_offset,
+        "--no-console": not console or None,
+    }
+    given = {name: value for name, value in options.items() if value is not None}
     state = _running(data_dir)
-    if secure and state is not None and "credentials" not in state:
-        raise PreconditionError(
-            f"{data_dir} is running without security; run `down`, then `up --secure`"
-        )
     if state is None:
+        select_layout(data_dir, brokers, port_offset)
         data_dir.mkdir(parents=True, exist_ok=True)
         (data_dir / STATE_FILE).unlink(missing_ok=True)
         log_file = data_dir / "standalone.log"
         command = [sys.executable, "-m", "aquifer_standalone", "--log-level", "info", "run"]
-        command += ["--data", str(data_dir), "--brokers", str(brokers)]
-        command += ["--coordinators", str(coordinators)]
-        command += ["--stateless"] if stateless else []
+        command += ["--data", str(data_dir), *_words(given)]
         command += ["--store", backends.store, "--database", backends.database]
-        command += ["--otlp", otlp_endpoint] if otlp_endpoint else []
-        command += ["--secure"] if secure else []
         with log_file.open("ab") as log:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
-        _wait_until_ready(process, data_dir, log_file)
+        state = _wait_until_ready(process, data_dir, log_file)
+    _check_options(data_dir, given, state)
     return status(data_dir)
+
+
+def add_broker(data_dir: Path, *, rack: str | None = None, stateless: bool = False) -> int:
+    """Starts one more broker, which later starts of the folder keep."""
+    properties = ({"broker.rack": rack} if rack else {}) | dict(STATELESS if stateless else {})
+    added = _request(data_dir, action="add", properties=properties)
+    _console.out_lines(f"broker {added['broker']} is running at {added['address']}")
+    return 0
+
+
+def stop_broker(data_dir: Path, number: int) -> int:
+    """Stops a broker until `start_broker`, also across starts of the folder."""
+    _request(data_dir, action="stop", broker=number)
+    _console.out_lines(f"broker {number} is stopped; `start-broker {number}` brings it back")
+    return 0
+
+
+def start_broker(data_dir: Path, number: int) -> int:
+    """Starts a stopped broker again."""
+    started = _request(data_dir, action="start", broker=number)
+    _console.out_lines(f"broker {number} is running at {started['address']}")
+    return 0
 
 
 def down(data_dir: Path) -> int:
@@ -97,23 +128,60 @@ def status(data_dir: Path) -> int:
             f"still starting on {data_dir}" if starting else f"nothing is running on {data_dir}"
         )
         return 1
-    table = Table(title="Aquifer is up", show_header=False)
+    options = state.pop("options", {})
+    table = Table("", Column(overflow="fold"), title="Aquifer is up", show_header=False)
     for name, value in state.items():
         table.add_row(name.replace("_", "."), str(value))
     _console.print(table)
+    if options.get("--port-offset"):
+        _console.out_lines("# Points the aquifer command at this cluster")
+        for name in filter(state.__contains__, ("metadata", "manager", "storage")):
+            _console.out_lines(f"export AQUIFER_ADMIN_{name.upper()}={state[name]}")
     if "credentials" in state:
         _console.out_lines(client_instructions(Credentials(data_dir), state["bootstrap_servers"]))
     return 0
 
 
-def _wait_until_ready(process: "subprocess.Popen[bytes]", data_dir: Path, log_file: Path) -> None:
+def _words(options: dict[str, Any]) -> list[str]:
+    return [name if value is True else f"{name}={value}" for name, value in options.items()]
+
+
+def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
+    # An older release records no options.
+    servers = state.get("bootstrap_servers", "")
+    running = state.get("options") or {
+        "--brokers": servers.count(":"),
+        "--secure": "credentials" in state,
+    }
+    other = {name: value for name, value in given.items() if running.get(name) != value}
+    if not other:
+        return
+    wanted = " ".join(_words(other))
+    remedy = f"run `down`, then `up {wanted}`"
+    if other.keys() == {"--brokers"}:
+        remedy += ", or use `add-broker` and `stop-broker`"
+    raise PreconditionError(f"{data_dir} is already running, without {wanted}; {remedy}")
+
+
+def _request(data_dir: Path, **request: Any) -> Message:
+    if _running(data_dir) is None:
+        raise PreconditionError(
+            f"nothing is running on {data_dir}; run `up` first, or name the folder with --data"
+        )
+    return send_request(data_dir, request)
+
+
+def _wait_until_ready(
+    process: "subprocess.Popen[bytes]", data_dir: Path, log_file: Path
+) -> dict[str, Any]:
     deadline = time.monotonic() + _START_S
-    while _running(data_dir) is None:
+    while (state := _running(data_dir)) is None:
         if process.poll() is not None or time.monotonic() > deadline:
             process.terminate()
             lines = log_file.read_text(errors="replace").splitlines()[-_TAIL_LINES:]
             raise UnavailableError("not ready; the end of its log:\n" + "\n".join(lines))
         time.sleep(_POLL_S)
+    return state
 
 
 def _running(data_dir: Path) -> dict[str, Any] | None:

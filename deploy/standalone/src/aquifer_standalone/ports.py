@@ -110,7 +110,8 @@ def fixed_ports(first: int, count: int) -> list[LoopbackPort]:
         if holder is None:
             release_all(ports)
             raise InvalidConfigurationError(
-                f"port {number} on {LOOPBACK} is in use; stop the process that listens on it"
+                f"port {number} on {LOOPBACK} is in use; stop the process that listens on it,"
+                " or choose other ports with --port-offset"
             )
         ports.append(LoopbackPort(holder))
     return ports

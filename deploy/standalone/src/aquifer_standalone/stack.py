@@ -23,10 +23,10 @@ from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.minio_server import MinioServer
-from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports
+from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports, release_all
 from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.process import ChildProcess
-from aquifer_standalone.readiness import grpc_serving, kafka_serving
+from aquifer_standalone.readiness import grpc_serving, kafka_serving, tcp_open
 from aquifer_standalone.s3 import PORT_COUNT as S3_PORT_COUNT
 from aquifer_standalone.s3 import EmbeddedS3
 from aquifer_standalone.security.credentials import Credentials
@@ -49,9 +49,13 @@ _FIRST_PORTS: Final = {
     "postgres": 7600,
     "broker-internal": 7700,
     "coordinator": 7800,
+    "console": 7900,
+    "collector": 7901,
     "broker": 9092,
 }
 """Where everything listens when ports are fixed; several processes of a kind count up from theirs."""
+MAX_PORT_OFFSET: Final = 50_000
+_CREDENTIAL_VARIABLES: Final = ("TLS_CA", "TLS_CERTIFICATE", "TLS_KEY", "TOKEN_FILE")
 _BROKER_LISTENERS: Final = ("broker", "broker-log", "broker-internal")
 
 
@@ -63,43 +67,57 @@ class StackSettings:
         data_dir: directory for all data and logs.
         brokers: number of broker nodes; their ids count from 1, unless they are stateless. With none the manager and the
             coordinators, which serve them, are left out.
+        stopped_brokers: those among them that are not started; see `Stack.start_broker`.
         coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
         secure: TLS, authentication and authorization on the services and broker nodes.
         metadata_topic: the broker nodes keep segment metadata in a topic instead of PostgreSQL.
         stable_ports: the ports of the README instead of free ones.
+        port_offset: added to each of the stable ports.
+        console: also runs `aquifer console`.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
+        console_shows_traces: that endpoint is a `TraceCollector`, which the console can query.
         fsync: False trades safety against power loss for speed.
         storage, metadata, manager, coordinator: further environment variables of a service.
         broker: further properties of every broker, such as `STATELESS`.
+        broker_overrides: further properties of single brokers, by number.
     """
 
     data_dir: Path
     brokers: int = 3
+    stopped_brokers: tuple[int, ...] = ()
     coordinators: int = 1
     kafka: KafkaSettings | None = None
     backends: Backends = field(default_factory=Backends)
     secure: bool = False
     metadata_topic: bool = False
     stable_ports: bool = False
+    port_offset: int = 0
+    console: bool = False
     otlp_endpoint: str | None = None
+    console_shows_traces: bool = False
     fsync: bool = True
     storage: Mapping[str, str] = field(default_factory=dict)
     metadata: Mapping[str, str] = field(default_factory=dict)
     manager: Mapping[str, str] = field(default_factory=dict)
     coordinator: Mapping[str, str] = field(default_factory=dict)
     broker: Mapping[str, str] = field(default_factory=dict)
+    broker_overrides: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.coordinators < 0:
             raise InvalidConfigurationError(f"coordinators={self.coordinators}: use 0 or more")
+        if not 0 <= self.port_offset <= MAX_PORT_OFFSET:
+            raise InvalidConfigurationError(
+                f"port_offset={self.port_offset}: use 0 to {MAX_PORT_OFFSET}"
+            )
 
 
 class Stack:
     """Owns every process of the suite; an async context manager that returns when all are ready.
 
-    `supervisor` names them postgres, s3, metadata, storage, manager, coordinator, coordinator-2 ... and broker-1 ...
+    `supervisor` names them postgres, s3, metadata, storage, manager, coordinator, coordinator-2 ..., broker-1 ... and console.
     """
 
     def __init__(self, settings: StackSettings) -> None:
@@ -107,8 +125,10 @@ class Stack:
         self.settings = settings
         self._root = settings.data_dir.resolve()
         self._ports = _ports(settings)
-        self._added_properties: dict[int, Mapping[str, str]] = {}
-        self._brokers = set(range(1, settings.brokers + 1))
+        self._added_properties = dict(settings.broker_overrides)
+        self._brokers = set(range(1, settings.brokers + 1)) - set(settings.stopped_brokers)
+        for name in filter(self.runs, _BROKER_LISTENERS):
+            release_all(self._ports[name][each - 1] for each in self.stopped_brokers)
         self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
@@ -147,7 +167,7 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, s3, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
+        """`host:port` of a part: storage, metadata, manager, console, s3, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
     @property
@@ -161,6 +181,11 @@ class Stack:
     def brokers(self) -> list[int]:
         """The N of each process `broker-N`, running or not. It is the `node.id` unless the broker is stateless."""
         return sorted(self._brokers)
+
+    @property
+    def stopped_brokers(self) -> list[int]:
+        """The N of each broker that `start_broker` can bring back."""
+        return [n for n in range(1, len(self._ports["broker"]) + 1) if n not in self._brokers]
 
     @property
     def coordinators(self) -> list[str]:
@@ -195,8 +220,27 @@ class Stack:
     async def remove_broker(self, broker_id: int, *, kill: bool = False) -> None:
         """Stops `broker-N` for good, with SIGKILL if `kill`, and deletes its `log_dir`. No replica is moved away first."""
         await self._discard(self._broker(broker_id), broker_id, kill=kill)
-        await self.supervisor.remove(f"broker-{broker_id}")
+        await self.stop_broker(broker_id)
+
+    async def stop_broker(self, broker_id: int) -> None:
+        """Stops `broker-N` and takes it out of `brokers`. Its `log_dir` stays."""
+        await self.supervisor.remove(self._broker(broker_id).spec.name)
         self._brokers.remove(broker_id)
+        self._write_client_files()
+
+    async def start_broker(self, broker_id: int) -> None:
+        """Starts one of `stopped_brokers` at its address, and returns once it is ready.
+
+        Raises:
+            PreconditionError: it is not one of them.
+            ProcessFailedError: it did not become ready.
+        """
+        if broker_id not in self.stopped_brokers:
+            raise PreconditionError(
+                f"broker {broker_id} is not among the stopped brokers {self.stopped_brokers}"
+            )
+        await self.supervisor.add(self._broker_spec(broker_id - 1))
+        self._brokers.add(broker_id)
         self._write_client_files()
 
     async def replace_brokers(self, *broker_ids: int, kill: bool = False) -> None:
@@ -307,7 +351,9 @@ class Stack:
                 self._service_spec("coordinator", needs, self._coordinator_environment(each), each)
                 for each in range(self.settings.coordinators)
             ]
-            specs += [self._broker_spec(number) for number in range(self.settings.brokers)]
+            specs += [self._broker_spec(each - 1) for each in self.brokers]
+        if self.settings.console:
+            specs.append(self._console_spec())
         if self.kafka is not None:
             specs += self.kafka.specs(depends_on=("metadata", "storage"))
         return specs
@@ -344,6 +390,36 @@ class Stack:
             stop_grace_s=_STOP_GRACE_S,
         )
 
+    def _console_spec(self) -> ProcessSpec:
+        """Sets every variable that names a cluster, because the shell's may be those of another."""
+        port = self._ports["console"][0]
+        no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
+        values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
+            "METADATA": self.address("metadata"),
+            "STORAGE": self.address("storage"),
+            "MANAGER": self.address("manager") if self.runs("manager") else no_manager,
+            "COLLECTOR": self.settings.otlp_endpoint if self.settings.console_shows_traces else "",
+        }
+        environment = {f"AQUIFER_ADMIN_{name}": value or "" for name, value in values.items()}
+        if self.credentials:
+            environment |= self.credentials.cli_environment(Role.VIEWER)
+        return ProcessSpec(
+            name="console",
+            argv=(
+                sys.executable,
+                "-m",
+                "aquifer_admin",
+                "console",
+                "--listen",
+                self.address("console"),
+            ),
+            env=environment,
+            cwd=self._root,
+            readiness=lambda: tcp_open(LOOPBACK, port.number),
+            depends_on=("metadata", "storage"),
+            ports=(port,),
+        )
+
     def _metadata_environment(self) -> dict[str, str]:
         own = {"AQUIFER_METADATA_DATABASE__DSN": self._postgres.dsn} if self._postgres else {}
         return {**own, **self.settings.metadata}
@@ -373,7 +449,8 @@ class Stack:
             "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self.address("storage"),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
-            "AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": self.bootstrap,
+            "AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": self.bootstrap
+            or self.address("broker"),
             **(topic if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }
@@ -445,6 +522,11 @@ class Stack:
         return properties | dict(self.settings.broker)
 
 
+def stable_port(name: str, port_offset: int) -> int:
+    """The first port of a part, or of the `collector`, in a stack with `stable_ports`."""
+    return _FIRST_PORTS[name] + port_offset
+
+
 def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
     counts = {
         "storage": 1,
@@ -456,13 +538,14 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "postgres": int(settings.backends.database is Database.EMBEDDED),
         "broker-internal": settings.brokers if settings.secure else 0,
         "broker": settings.brokers,
+        "console": int(settings.console),
     }
     return {name: _held(settings, name, count) for name, count in counts.items()}
 
 
 def _held(settings: StackSettings, name: str, count: int, *, after: int = 0) -> list[LoopbackPort]:
     if settings.stable_ports:
-        return fixed_ports(_FIRST_PORTS[name] + after, count)
+        return fixed_ports(stable_port(name, settings.port_offset) + after, count)
     return hold_ports(count)
 
 

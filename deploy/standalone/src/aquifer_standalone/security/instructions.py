@@ -8,7 +8,9 @@ from aquifer_standalone.security.credentials import Credentials
 
 def client_instructions(credentials: Credentials, bootstrap: str) -> str:
     """Shell commands to paste. They name the files with the secrets, because output often ends up in logs."""
-    lines = ["# The aquifer command, as operator (viewer.token is read-only)"]
+    lines = [
+        "# The aquifer command, as operator (viewer.token is read-only, and signs in to the console)"
+    ]
     variables = credentials.cli_environment(Role.OPERATOR)
     lines += [f"export {name}={shell_word(value)}" for name, value in variables.items()]
     if bootstrap:

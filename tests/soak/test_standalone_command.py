@@ -1,0 +1,70 @@
+"""`aquifer-standalone` as a user runs it: two clusters side by side, whose brokers change while they run."""
+
+import json
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+from fixtures.clients.kafka_clients import consume, produce
+
+pytestmark = pytest.mark.timeout(900)
+
+
+class Folder:
+    def __init__(self, path):
+        self.path = path
+
+    def run(self, *arguments):
+        command = [sys.executable, "-m", "aquifer_standalone", *arguments, f"--data={self.path}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    def do(self, *arguments):
+        done = self.run(*arguments)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    @property
+    def state(self):
+        return json.loads((self.path / "standalone.json").read_text())
+
+    def aquifer(self, *arguments):
+        services = [f"--{each}={self.state[each]}" for each in ("metadata", "manager", "storage")]
+        command = [sys.executable, "-m", "aquifer_admin", *arguments, *services, "--json"]
+        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+
+
+@pytest.fixture
+def folders(tmp_path):
+    made = Folder(tmp_path / "first"), Folder(tmp_path / "second")
+    yield made
+    for each in made:
+        each.run("down")
+
+
+def test_a_retired_broker_stays_away_and_an_added_one_returns(folders):
+    first, second = folders
+    assert "http://127.0.0.1:10900" in first.do("up", "--brokers=1", "--port-offset=3000")
+    with urllib.request.urlopen(first.state["console"], timeout=60) as page:
+        assert page.status == 200
+    assert "--port-offset" in second.run("up", "--brokers=1", "--port-offset=3000").stderr
+    printed = second.do("up", "--brokers=1", "--port-offset=6000", "--no-console")
+    assert "export AQUIFER_ADMIN_METADATA=127.0.0.1:13200" in printed
+    second.do("down")
+
+    first.aquifer("topics", "create", "t")
+    produce(first.state["bootstrap_servers"], "t", [b"kept"])
+    assert "127.0.0.1:12093" in first.do("add-broker", "--rack=b")
+    first.do("stop-broker", "2")
+    first.do("start-broker", "2")
+    assert "the brokers are [1, 2]" in first.run("stop-broker", "3").stderr
+    first.aquifer("brokers", "drain", "1", "--apply")
+    first.do("stop-broker", "1")
+    first.aquifer("brokers", "remove", "1")
+
+    first.do("down")
+    first.do("up")
+    assert first.aquifer("status")["ok"]
+    brokers = first.aquifer("brokers", "list")["brokers"]
+    assert [(each["broker_id"], each["rack"]) for each in brokers] == [(2, "b")]
+    assert consume(first.state["bootstrap_servers"], "t", 1)[0].value() == b"kept"
