@@ -1,11 +1,10 @@
 """`aquifer brokers` and `aquifer rebalance` on broker nodes with all three kinds of topics."""
 
-import asyncio
-
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_admin.cli import main
+from aquifer_admin.commands.brokers import drain
+from aquifer_admin.connection import ConnectionOptions, Session
 from aquifer_admin.moves import execution
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE
@@ -117,9 +116,7 @@ async def shared_configs(stub):
     return dict((await call_unary(stub.DescribeConfigs, request)).configs)
 
 
-async def test_a_blocked_drain_ends_with_its_cause_and_can_be_cancelled(
-    service, monkeypatch, capsys
-):
+async def test_a_blocked_drain_ends_with_its_cause_and_can_be_cancelled(service, monkeypatch):
     admin, stub, leases = service
     started = await admin.json("brokers", "drain", "2", "--apply", "--no-wait", "--throttle=1MiB")
     assert "older release" in started["warnings"][0]
@@ -127,9 +124,11 @@ async def test_a_blocked_drain_ends_with_its_cause_and_can_be_cancelled(
     await call_unary(stub.UnregisterBroker, stop)
 
     monkeypatch.setattr(execution, "_PATIENCE_S", -1)
-    again = ["brokers", "drain", "2", "--apply", "--metadata", admin.metadata]
-    assert await asyncio.to_thread(main, again) == 1
-    assert "t-0 cannot move: broker 3 is down" in capsys.readouterr().err
+    options = ConnectionOptions(metadata=(admin.metadata,), manager=(), storage=(), timeout_s=60)
+    async with Session(options) as session:
+        again = await drain(session, [2], apply=True)
+    assert again.exit_code == 1
+    assert again.errors[0].startswith("t-0 cannot move: broker 3 is down")
     assert await shared_configs(stub) == {THROTTLE_CONFIG: str(1 << 20)}
 
     assert len((await admin.json("rebalance", "--cancel"))["moves"]) == 1

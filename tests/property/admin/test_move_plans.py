@@ -53,10 +53,10 @@ class Cluster:
         self.brokers, self.topics = brokers, topics
 
     @classmethod
-    def random(cls, seed, *, kinds=(CLASSIC, CLASSIC, DISKLESS), has_racks=True):
+    def random(cls, seed, *, kinds=(CLASSIC, CLASSIC, DISKLESS)):
         """Topics are placed at random, or by the service on some of the brokers."""
         random = Random(seed)
-        racks = "abcd"[: random.randint(1, 4) if has_racks else 1]
+        racks = "abcd"[: random.randint(1, 4)]
         disks = [broker(n, random.choice(racks)) for n in range(random.randint(2, 9))]
         topics = [topic("homes", [[100], [0]], COORDINATED)]
         for number in range(random.randint(1, 6)):
@@ -184,15 +184,24 @@ def test_the_brokers_of_a_rack_get_even_shares_and_similar_ones_of_each_topic():
                 assert cluster.gap(ids, each.name) <= len(each.partitions[0].replicas), seed
 
 
-@pytest.mark.parametrize("kind", [CLASSIC, DISKLESS])
-def test_leaders_are_even_in_each_topic(kind):
+def test_diskless_leaders_are_even_in_each_topic_and_overall():
     for seed in SEEDS:
-        cluster = Cluster.random(seed, kinds=[kind], has_racks=False)
+        cluster = Cluster.random(seed, kinds=[DISKLESS])
         cluster.reach(BALANCE)
         ids = range(len(cluster.brokers) - 1)
-        for each in cluster.topics:
-            assert cluster.gap(ids, each.name, role=slice(1)) <= 1, seed
-        assert cluster.gap(ids, role=slice(1)) <= 2, seed
+        for name in (None, *(each.name for each in cluster.topics)):
+            assert cluster.gap(ids, name, role=slice(1)) <= 1, seed
+
+
+def test_no_other_replica_of_a_classic_partition_would_be_a_better_leader():
+    for seed in SEEDS:
+        cluster = Cluster.random(seed, kinds=[CLASSIC])
+        cluster.reach(BALANCE)
+        partitions = cluster.partitions()
+        led = Counter((name, each.replicas[0]) for (name, _), each in partitions.items())
+        for (name, _), each in partitions.items():
+            counts = [led[name, one] for one in each.replicas]
+            assert counts[0] - min(counts) <= 1, seed
 
 
 @pytest.mark.parametrize("is_down", [False, True])
