@@ -120,3 +120,31 @@ def test_throttle_limits_listed_replicas_until_they_are_in_sync(
             assert await cluster.produce(1, client_batch(value=bytes(100_000)), timeout_s=1)
 
     simulate(tmp_path, 0, scenario)
+
+
+@pytest.mark.parametrize("limited", [1, 2], ids=["leader", "follower"])
+def test_reassignment_throttle_limits_new_replicas_but_not_returning_ones(tmp_path, limited):
+    async def scenario(cluster):
+        now_s = asyncio.get_running_loop().time
+        limit = {"aquifer_reassignment_throttled_rate": "10000"}
+
+        async def fill():
+            for _ in range(200):
+                await cluster.produce(1, client_batch(value=bytes(930)))
+            return now_s()
+
+        await cluster.start(limited, **limit)
+        await cluster.start(3 - limited)
+        await cluster.create((1,), {})
+        started_s = await fill()
+        await cluster.metadata.reassign({("t", 0): (1, 2)})
+        await eventually(lambda: cluster.state.isr == (1, 2))
+        assert now_s() - started_s == pytest.approx(20, abs=3)
+
+        await cluster.crash(2)
+        started_s = await fill()
+        await cluster.start(2, **limit)
+        await eventually(lambda: cluster.state.isr == (1, 2))
+        assert now_s() - started_s == pytest.approx(0, abs=3)
+
+    simulate(tmp_path, 0, scenario)

@@ -10,6 +10,7 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin.commands import (
     access,
+    brokers,
     consume,
     cost,
     groups,
@@ -17,6 +18,7 @@ from aquifer_admin.commands import (
     metadata,
     partitions,
     produce,
+    rebalance,
     scrub,
     segments,
     status,
@@ -38,6 +40,7 @@ app.add_typer(topics.app, name="topics")
 app.add_typer(segments.app, name="segments")
 app.add_typer(partitions.app, name="partitions")
 app.add_typer(groups.app, name="groups")
+app.add_typer(brokers.app, name="brokers")
 app.add_typer(store.app, name="store")
 app.add_typer(access.app, name="access")
 app.add_typer(keys.app, name="keys")
@@ -45,6 +48,7 @@ app.add_typer(metadata.app, name="metadata")
 status.add_to(app)
 produce.add_to(app)
 consume.add_to(app)
+rebalance.add_to(app)
 scrub.add_to(app)
 why.add_to(app)
 cost.add_to(app)

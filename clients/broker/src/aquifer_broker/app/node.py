@@ -8,6 +8,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
+from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
@@ -318,6 +319,7 @@ class BrokerNode:
                 TRANSACTIONS_FEATURE,
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
+                THROTTLE_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),

@@ -89,4 +89,12 @@ REPLICATION_DEFINITIONS: Final = (
         validator=at_least(1),
         dynamic=True,
     ),
+    define(
+        "aquifer.reassignment.throttled.rate",
+        _L,
+        LONG_MAX,
+        "Bytes per second sent to, and as many fetched by, the out-of-sync replicas that a reassignment is adding. `aquifer rebalance` sets it.",
+        validator=at_least(1),
+        dynamic=True,
+    ),
 )

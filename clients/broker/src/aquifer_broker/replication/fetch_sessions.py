@@ -285,11 +285,10 @@ class FetchSessions:
         max_bytes = min(position.partition_max_bytes, response.max_bytes - response.size_bytes)
         if max_bytes <= 0:
             return inf
-        is_throttled = self._throttle.applies(partition, session.replica_id)
-        if is_throttled:
-            if (delay_s := self._throttle.delay_s()) > 0:
+        if rate := self._throttle.rate_of(partition, session.replica_id):
+            if (delay_s := rate.delay_s()) > 0:
                 return delay_s
-            max_bytes = self._throttle.limit(max_bytes)
+            max_bytes = rate.limit(max_bytes)
         records: Buffer = b""
         error = ErrorCode.none
         try:
@@ -313,8 +312,8 @@ class FetchSessions:
             session.changed.pop(entry, None)
             response.add_entry(entry)["records"] = records
             response.size_bytes += len(records)
-            if is_throttled:
-                self._throttle.record(len(records))
+            if rate:
+                rate.record(len(records))
         return inf
 
 

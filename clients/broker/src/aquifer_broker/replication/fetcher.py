@@ -221,11 +221,11 @@ class ReplicaFetcher:
             self._delay(followed, _MIN_BACKOFF_S)
             return None
         max_bytes = self._settings.partition_max_bytes
-        if throttle.applies(follower.partition, self._settings.node_id):
-            if (delay_s := throttle.delay_s()) > 0:
+        if rate := throttle.rate_of(follower.partition, self._settings.node_id):
+            if (delay_s := rate.delay_s()) > 0:
                 self._delay(followed, min(delay_s, self._backoff_max_s))
                 return None
-            max_bytes = throttle.limit(max_bytes)
+            max_bytes = rate.limit(max_bytes)
         followed.sent_offset, followed.sent_start_offset = log.log_end_offset, log.log_start_offset
         return {
             "partition": followed.key[1],
@@ -255,8 +255,8 @@ class ReplicaFetcher:
     async def _replicate(self, followed: _Followed, data: PartitionData) -> None:
         follower, log = followed.follower, followed.follower.log
         if data.records:
-            if self._context.throttle.applies(follower.partition, self._settings.node_id):
-                self._context.throttle.record(len(data.records))
+            if rate := self._context.throttle.rate_of(follower.partition, self._settings.node_id):
+                rate.record(len(data.records))
             await follower.append(data.records, followed.sent_offset)
         elif follower.last_fetched_epoch != follower.leader_epoch:
             await follower.mark_synced()

@@ -77,8 +77,9 @@ class ReplicaManager:
 
     def reconfigure(self, settings: ReplicationSettings) -> None:
         """Applies the dynamic settings."""
-        self._leader_throttle.set_rate(settings.leader_throttled_rate)
-        self._follower_throttle.set_rate(settings.follower_throttled_rate)
+        moves = settings.reassignment_throttled_rate
+        self._leader_throttle.set_rates(listed=settings.leader_throttled_rate, reassigned=moves)
+        self._follower_throttle.set_rates(listed=settings.follower_throttled_rate, reassigned=moves)
 
     async def interrupt_fetch(self, replica_id: int, _payload: memoryview) -> bytes:
         """Handles `RequestKind.INTERRUPT_FETCH`."""

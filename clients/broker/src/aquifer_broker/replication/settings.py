@@ -17,3 +17,4 @@ class ReplicationSettings:
     socket_timeout_ms: Annotated[int, "replica.socket.timeout.ms"]
     leader_throttled_rate: Annotated[int, "leader.replication.throttled.rate"]
     follower_throttled_rate: Annotated[int, "follower.replication.throttled.rate"]
+    reassignment_throttled_rate: Annotated[int, "aquifer.reassignment.throttled.rate"]

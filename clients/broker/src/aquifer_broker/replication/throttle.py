@@ -1,4 +1,4 @@
-"""Replication throttles (KIP-73)."""
+"""Replication throttles: Kafka's for listed replicas (KIP-73), and one for all reassignments."""
 
 import asyncio
 from functools import lru_cache
@@ -11,31 +11,23 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.replication.partition import Partition
 
 
-class ReplicationThrottle:
-    """Limits the bytes per second that a broker sends to, or receives as, followers outside the ISR."""
+class TransferRate:
+    """A limit of bytes per second, shared by the partitions that it applies to."""
 
-    def __init__(
-        self, side: Literal["leader", "follower"], node_id: int, view: ClusterView
-    ) -> None:
-        self._replicas_key = f"{side}.replication.throttled.replicas"
-        self._node_id = node_id
-        self._view = view
+    def __init__(self) -> None:
         self._bucket = TokenBucket(None, now_s=asyncio.get_running_loop().time)
 
-    def set_rate(self, bytes_per_s: int) -> None:
+    @property
+    def is_set(self) -> bool:
+        """Whether there is a limit."""
+        return self._bucket.rate is not None
+
+    def set(self, bytes_per_s: int) -> None:
         """Changes the limit; the largest 64-bit number means none."""
         self._bucket.set_rate(None if bytes_per_s == LONG_MAX else bytes_per_s)
 
-    def applies(self, partition: Partition, follower_id: int) -> bool:
-        """Whether the topic lists this broker's replica as throttled and the follower is out of sync."""
-        if self._bucket.rate is None or follower_id in partition.info.isr:
-            return False
-        topic = self._view.topic_by_id(partition.topic_id_partition.topic_id)
-        listed = topic.configs.get(self._replicas_key, "").strip() if topic is not None else ""
-        return listed == "*" or (partition.info.partition, self._node_id) in _replicas(listed)
-
     def delay_s(self) -> float:
-        """Time until throttled bytes may be transferred again."""
+        """Time until bytes may be transferred again."""
         return self._bucket.delay_s()
 
     def limit(self, size_bytes: int) -> int:
@@ -45,6 +37,41 @@ class ReplicationThrottle:
     def record(self, size_bytes: int) -> None:
         """Counts transferred bytes."""
         self._bucket.take(size_bytes)
+
+
+class ReplicationThrottle:
+    """Limits the bytes per second that a broker sends to, or receives as, followers outside the ISR."""
+
+    def __init__(
+        self, side: Literal["leader", "follower"], node_id: int, view: ClusterView
+    ) -> None:
+        self._replicas_key = f"{side}.replication.throttled.replicas"
+        self._node_id = node_id
+        self._view = view
+        self._listed = TransferRate()
+        self._reassigned = TransferRate()
+
+    def set_rates(self, *, listed: int, reassigned: int) -> None:
+        """Changes the bytes per second of listed replicas, and of the others that a reassignment is adding."""
+        self._listed.set(listed)
+        self._reassigned.set(reassigned)
+
+    def rate_of(self, partition: Partition, follower_id: int) -> TransferRate | None:
+        """The limit that applies to a follower; None if there is none."""
+        info = partition.info
+        if follower_id in info.isr:
+            return None
+        if self._listed.is_set and self._is_listed(partition):
+            return self._listed
+        if self._reassigned.is_set and follower_id in info.adding_replicas:
+            return self._reassigned
+        return None
+
+    def _is_listed(self, partition: Partition) -> bool:
+        """Whether the topic lists this broker's replica as throttled."""
+        topic = self._view.topic_by_id(partition.topic_id_partition.topic_id)
+        listed = topic.configs.get(self._replicas_key, "").strip() if topic is not None else ""
+        return listed == "*" or (partition.info.partition, self._node_id) in _replicas(listed)
 
 
 @lru_cache(maxsize=1024)
