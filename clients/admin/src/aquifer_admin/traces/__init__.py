@@ -1,0 +1,1 @@
+"""Queries of the trace collector that `aquifer-standalone` embeds."""

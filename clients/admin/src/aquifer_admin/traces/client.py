@@ -1,0 +1,72 @@
+"""Client of the embedded collector's query service."""
+
+from typing import Self
+
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_admin.connection import cause
+from aquifer_admin.traces import protocol
+from aquifer_admin.traces.protocol import Query, Req, Res, Search
+from aquifer_admin.traces.values import Activity, RelatedTrace, TraceDetail, TraceSummary
+
+
+class TraceQueries:
+    """Reads the traces that `aquifer-standalone` keeps. An async context manager.
+
+    Every query raises `UnavailableError`, with the address and a remedy, if the collector does not answer.
+    """
+
+    def __init__(self, endpoint: str, *, timeout_s: float = 5.0) -> None:
+        """`endpoint` is the collector's OTLP endpoint, as `http://host:port` or `host:port`."""
+        self._address = endpoint.removeprefix("http://").rstrip("/")
+        self._timeout_s = timeout_s
+
+    async def __aenter__(self) -> Self:
+        self._channel = connect(self._address)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._channel.close()
+
+    async def recent(
+        self,
+        topic: str | None = None,
+        *,
+        activity: Activity | None = None,
+        failed_only: bool = False,
+        limit: int = 50,
+    ) -> list[TraceSummary]:
+        """The newest traces, newest first, and at most `protocol.MAX_RESULTS`.
+
+        If more match than `limit`, the activities share the list, so that produces do not hide copies and cold fetches.
+        """
+        search = Search(topic=topic, activity=activity, failed_only=failed_only, limit=limit)
+        return await self._ask(protocol.RECENT, search)
+
+    async def trace(self, trace_id: str) -> TraceDetail | None:
+        """One trace; None if the collector does not have it, or no longer does."""
+        return next(iter(await self._ask(protocol.TRACE, trace_id)), None)
+
+    async def related(self, trace_id: str) -> list[RelatedTrace]:
+        """Traces that share offsets, a segment, a WAL file or a span link with this one, oldest first."""
+        return await self._ask(protocol.RELATED, trace_id)
+
+    async def _ask(self, query: Query[Req, Res], request: Req) -> Res:
+        method = self._channel.unary_unary(
+            f"/{protocol.SERVICE}/{query.name}",
+            request_serializer=query.request.dump_json,
+            response_deserializer=query.response.validate_json,
+        )
+        try:
+            answer: Res = await call_unary(method, request, deadline_s=self._timeout_s, retry=False)
+        except AquiferError as error:
+            problem = (
+                "it is not the collector of aquifer-standalone; use your own trace viewer"
+                if is_unimplemented(error)
+                else f"{cause(error)}; check `aquifer-standalone status`"
+            )
+            raise UnavailableError(f"trace collector at {self._address}: {problem}") from error
+        return answer
