@@ -15,7 +15,6 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
-from aquifer_rpc.request_context import untraced
 
 logger = structlog.get_logger(__name__)
 
@@ -53,8 +52,7 @@ class ClockCheck:
 
     async def _check(self) -> None:
         try:
-            with untraced():
-                await self._compare()
+            await self._compare()
             self._compared.set()
             await self._report(self.clock.skew_ms())
         except AquiferError as error:

@@ -63,7 +63,7 @@ def despite_outdated_database() -> Iterator[None]:
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """Calls made in the block are not sampled, here or at their servers. For what an idle process repeats."""
+    """Calls made in the block are not sampled, here or at their servers. For a client that polls and exports no traces itself."""
     ids = int.from_bytes(os.urandom(16)) | 1, 1
     unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
     with trace.use_span(unsampled):
@@ -74,6 +74,12 @@ def current_trace_id() -> str:
     """Hex trace id of the current span, empty when there is none."""
     context = trace.get_current_span().get_span_context()
     return trace.format_trace_id(context.trace_id) if context.is_valid else ""
+
+
+def sampled_trace_id() -> str:
+    """As `current_trace_id`, but also empty if the trace is not exported."""
+    is_sampled = trace.get_current_span().get_span_context().trace_flags.sampled
+    return current_trace_id() if is_sampled else ""
 
 
 def use_propagator(propagator: TextMapPropagator) -> None:

@@ -169,7 +169,7 @@ class TelemetrySettings(Group):
     otlp_endpoint: str | None = None
     """OTLP/gRPC collector as http://host:port, or https://host:port for TLS; unset: the `OTEL_*` variables decide."""
     sample_ratio: float = Field(default=1.0, ge=0, le=1)
-    """Fraction of root traces to sample; other traces follow their parent."""
+    """Fraction of root traces to sample; other traces follow their parent. Periodic work is traced only if it fails."""
     metrics_interval_s: PositiveFloat = 15.0
     """How often metrics are sent."""
     max_queue_spans: PositiveInt = 4096

@@ -36,7 +36,7 @@ from aquifer_core.segment import (
 )
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary
-from opentelemetry import trace
+from aquifer_rpc.request_context import sampled_trace_id
 
 from aquifer_client._connected import Connection
 from aquifer_client._metadata import GrpcRemoteLogMetadataManager
@@ -337,12 +337,11 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, value: Segment | Update, leader_epoch: int | None, reason: str
     ) -> None:
         tip = convert.tip_from_pb(value.segment_id.topic_id_partition)
-        context = trace.get_current_span().get_span_context()
         command = pb.MetadataCommand(
             kind=pb.COMMAND_KIND_SEGMENT,
             leader_epoch=leader_epoch,
             reason=reason,
-            trace_id=trace.format_trace_id(context.trace_id) if context.is_valid else "",
+            trace_id=sampled_trace_id(),
         )
         await self._prepare(tip)
         await self._log.write(tip, (command, value))

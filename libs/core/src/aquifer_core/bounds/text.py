@@ -10,6 +10,14 @@ LOG_VALUE: Final = Bound("Length of a value in the log", 4_096, "characters", _C
 LOG_COLLECTION: Final = Bound("Size of a list or map in the log", 256_000, "characters", _CUT)
 QUOTED_SETTING: Final = Bound("Length of a setting quoted in an error", 512, "characters", _CUT)
 SPAN_ATTRIBUTE: Final = Bound("Length of a span attribute", 4_096, "characters", _CUT)
+TRACED_BATCHES: Final = Bound("Batches in the trace of a Produce request", 128, "batches", _CUT)
+COLLECTED_SPANS: Final = Bound("Spans of one trace in the embedded collector", 5_000, "spans", _CUT)
+COLLECTOR_MEMORY: Final = Bound(
+    "Memory for traces in the embedded collector", 64 << 20, "bytes", "Old traces are dropped."
+)
+COLLECTED_SERIES: Final = Bound(
+    "Counter series in the embedded collector", 50_000, "series", "The stalest are dropped."
+)
 AUDIT_RATE: Final = Bound(
     "Audited refusals or repeats of a principal",
     20,

@@ -84,6 +84,13 @@ TASK: Final = Attribute(
     key="aquifer.task",
     doc="Kind of a task: `copy`, `expiration`, `follower`, `partition_deletion`.",
 )
+WAL_FILE: Final = Attribute(key="aquifer.wal_file", doc="Name of a WAL file, as in `aquifer wal`.")
+ACKS: Final = Attribute(key="aquifer.kafka.acks", doc="The producer's `acks`; -1 is `all`.")
+BATCHES: Final = Attribute(key="aquifer.batches", doc="Number of record batches.")
+ROUTINE: Final = Attribute(
+    key="aquifer.routine",
+    doc="The span is exported only because it failed: periodic work, or work for unsampled requests.",
+)
 KAFKA_API: Final = Attribute(key="aquifer.kafka.api", doc="Kafka API, for example `FETCH`.")
 
 RPC_SYSTEM: Final = Attribute(key="rpc.system", doc="Always `grpc`.")
@@ -208,20 +215,37 @@ OBJECT_STORE_LEFTOVERS: Final = Metric(
     doc="Leftover objects of failed copies that were deleted.",
     attributes=(OBJECT_STORE,),
 )
+_PARTITION = (TOPIC, TOPIC_ID, PARTITION)
+_RECORDS = (*_PARTITION, START_OFFSET, END_OFFSET, BYTES)
+COPY_CHECK_SPAN: Final = Span(
+    name="copy check",
+    doc="A manager looks for segments to copy; routine.",
+    attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
+)
 COPY_SPAN: Final = Span(
     name="copy",
-    doc="A run of a partition's copy task.",
-    attributes=(TOPIC, TOPIC_ID, PARTITION, LEADER_EPOCH, ERROR_REASON),
+    doc="A manager copies the segments that it found.",
+    attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
 )
 COPY_SEGMENT_SPAN: Final = Span(
     name="copy segment",
     doc="The copy of one segment, from its entry in metadata to its last state.",
-    attributes=(TOPIC, TOPIC_ID, PARTITION, SEGMENT_ID, START_OFFSET, END_OFFSET, ERROR_REASON),
+    attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
+)
+EXPIRE_CHECK_SPAN: Final = Span(
+    name="expire check",
+    doc="A manager looks for segments that retention deletes; routine.",
+    attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 EXPIRE_SPAN: Final = Span(
     name="expire",
-    doc="A run of a partition's expiration task.",
-    attributes=(TOPIC, TOPIC_ID, PARTITION, LEADER_EPOCH, ERROR_REASON),
+    doc="A manager raises the log start offset and deletes the segments that it found.",
+    attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
+)
+DELETE_SEGMENT_SPAN: Final = Span(
+    name="delete segment",
+    doc="Retention deletes a segment.",
+    attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 DELETE_PARTITION_SPAN: Final = Span(
     name="delete partition",
@@ -402,17 +426,39 @@ METADATA_TOPIC_SPAN: Final = Span(
 )
 DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
 KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
+PRODUCE_SPAN: Final = Span(
+    name="produce",
+    doc="A Produce request, until it is answered. With several batches it names only the first topic.",
+    attributes=(*_RECORDS, ACKS, BATCHES, KAFKA_ERROR),
+)
+PRODUCE_BATCH_SPAN: Final = Span(
+    name="produce batch",
+    doc="One of several batches in a Produce request; it has the request's duration.",
+    attributes=(*_RECORDS, KAFKA_ERROR),
+)
+REMOTE_READ_SPAN: Final = Span(
+    name="remote read",
+    doc="A broker reads from a remote segment, for a cold fetch or ahead of one.",
+    attributes=(*_RECORDS, SEGMENT_ID, FETCH_OFFSET),
+)
+DISKLESS_READ_SPAN: Final = Span(
+    name="diskless/read",
+    doc="A broker downloads records from WAL files, of which the span names the first.",
+    attributes=(*_RECORDS, WAL_FILE),
+)
 DISKLESS_PRODUCE_SPAN: Final = Span(
     name="diskless/produce",
-    doc="The diskless batches of a Produce request, until all have a result.",
+    doc="The diskless batches of a Produce request, until all have a result; linked to puts in other traces.",
+    attributes=(WAL_FILE,),
 )
 DISKLESS_PUT_SPAN: Final = Span(
     name="diskless/put",
-    doc="Upload of a WAL file; child of its first produce span and linked to the others.",
+    doc="Upload of a WAL file; child of its first sampled produce span and linked to the others.",
+    attributes=(WAL_FILE, BYTES),
 )
 DISKLESS_COMMIT_SPAN: Final = Span(
     name="diskless/commit",
-    doc="A commit request to the batch coordinator; child of its first put span and linked to the others.",
+    doc="A commit request to the batch coordinator; child of its first sampled put span and linked to the others.",
 )
 DISKLESS_REPLICATE_SPAN: Final = Span(
     name="diskless/replicate",

@@ -26,13 +26,18 @@ from opentelemetry.sdk.metrics.export import (
 from opentelemetry.sdk.metrics.view import ExplicitBucketHistogramAggregation, View
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import SpanLimits, TracerProvider
-from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter, SpanExporter
-from opentelemetry.sdk.trace.sampling import ParentBased, TraceIdRatioBased
+from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SpanExporter
 
 from aquifer_rpc.request_context import use_propagator
 from aquifer_rpc.settings import TelemetrySettings
 from aquifer_rpc.telemetry import variables
 from aquifer_rpc.telemetry.otlp_exporters import metric_exporter, span_exporter
+from aquifer_rpc.telemetry.sampling import (
+    FailureKeepingProcessor,
+    SamplingRule,
+    WorkSampler,
+    foreground,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -67,6 +72,7 @@ def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
             traces = _tracer_provider(settings, span_sinks, _resource(settings, service_name))
             trace.set_tracer_provider(traces)
             stack.callback(_bounded, traces.shutdown, timeout_s, "traces")
+            stack.enter_context(foreground())
         yield
 
 
@@ -117,13 +123,10 @@ def _resource(settings: TelemetrySettings, service_name: str) -> Resource:
 def _tracer_provider(
     settings: TelemetrySettings, exporters: list[SpanExporter], resource: Resource
 ) -> TracerProvider:
-    sampler = None  # the SDK then reads OTEL_TRACES_SAMPLER
-    if "sample_ratio" in settings.model_fields_set or not variables.variable("OTEL_TRACES_SAMPLER"):
-        sampler = ParentBased(TraceIdRatioBased(settings.sample_ratio))
     length = variables.number("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", SPAN_ATTRIBUTE.most)
     provider = TracerProvider(
         resource=resource,
-        sampler=sampler,
+        sampler=WorkSampler(SamplingRule.of(settings)),
         shutdown_on_exit=False,
         span_limits=SpanLimits(max_attribute_length=int(length)),
     )
@@ -135,7 +138,7 @@ def _tracer_provider(
     )
     for exporter in exporters:
         provider.add_span_processor(
-            BatchSpanProcessor(
+            FailureKeepingProcessor(
                 exporter,
                 max_queue_size=int(queue),
                 schedule_delay_millis=delay_ms,

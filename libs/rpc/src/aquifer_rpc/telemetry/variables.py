@@ -5,6 +5,7 @@ unset, and an invalid one is logged and ignored.
 """
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Literal
 from urllib.parse import urlsplit
@@ -53,6 +54,17 @@ def number(name: str, default: float) -> float:
         return int(value)
     if value:
         ignore(name, "a positive integer")
+    return default
+
+
+def fraction(name: str, default: float) -> float:
+    """Return a variable that holds a number from 0 to 1."""
+    value = variable(name)
+    with suppress(ValueError):
+        if 0 <= float(value) <= 1:
+            return float(value)
+    if value:
+        ignore(name, "a number from 0 to 1")
     return default
 
 

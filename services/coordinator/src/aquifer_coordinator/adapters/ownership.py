@@ -9,7 +9,6 @@ from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, Unava
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.store import LEASE_S, JournalStore, ShardInfo, Shards
 from aquifer_rpc.process.supervised import SupervisedLoop
-from aquifer_rpc.request_context import untraced
 
 from aquifer_coordinator.adapters.term import Term
 from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts
@@ -84,8 +83,7 @@ class Ownership:
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             return
         try:
-            with untraced():
-                await self._store.describe()
+            await self._store.describe()
         except AquiferError as error:
             if error.reason is not ErrorReason.DATABASE_OUTDATED:
                 raise
@@ -124,8 +122,7 @@ class Ownership:
     async def _claim(self) -> None:
         finished, self._next_claim = self._next_claim, asyncio.Event()
         try:
-            with untraced():
-                await self._renew()
+            await self._renew()
             self._claim_error = None
         except AquiferError as error:
             self._claim_error = error
@@ -179,6 +176,5 @@ class Ownership:
                 del self._terms[number]
 
     async def _follow(self) -> None:
-        with untraced():
-            for info, tail in tuple(self._followed.values()):
-                await tail.catch_up(info)
+        for info, tail in tuple(self._followed.values()):
+            await tail.catch_up(info)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from typing import Final
 
 import structlog
@@ -10,6 +10,7 @@ from aquifer_core.errors import AquiferError, NotLeaderError
 from aquifer_core.journal.store import Lease, ShardInfo
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.sampling import foreground
 from opentelemetry import trace
 
 from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts, check_takeover
@@ -140,7 +141,9 @@ class Term:
 
     async def _write(self) -> None:
         if self.shard is not None:
-            await self.shard.journal.write()
+            # Without changes, a round only confirms the lease for a reader that polls.
+            with foreground() if self.shard.journal.has_changes else nullcontext():
+                await self.shard.journal.write()
 
     async def _checkpoint(self) -> None:
         if self.shard is not None and self.shard.journal.has_changes:
@@ -149,7 +152,8 @@ class Term:
 
     async def _write_mirror(self) -> None:
         if self.shard is not None:
-            await self.shard.journal.mirror()
+            with foreground():
+                await self.shard.journal.mirror()
 
     def _loop(
         self, name: str, body: Callable[[], Awaitable[None]], interval_s: float, retry_s: float

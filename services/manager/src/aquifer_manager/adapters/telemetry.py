@@ -8,6 +8,8 @@ from typing import Final, Protocol
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.records import partition_attributes
+from aquifer_rpc.telemetry.sampling import outside_routine
 from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
@@ -47,12 +49,8 @@ class OtelTelemetry:
         self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]
     ) -> Iterator[None]:
         named = {f"aquifer.{key}": value for key, value in attributes.items()}
-        named |= {
-            semconv.TOPIC.key: topic_id_partition.topic,
-            semconv.TOPIC_ID.key: str(topic_id_partition.topic_id),
-            semconv.PARTITION.key: topic_id_partition.partition,
-        }
-        with _TRACER.start_as_current_span(name, attributes=named) as span:
+        named |= partition_attributes(topic_id_partition)
+        with _TRACER.start_as_current_span(name, outside_routine(), attributes=named) as span:
             try:
                 yield
             except AquiferError as error:

@@ -79,13 +79,26 @@ class IndexSource(Protocol):
         ...
 
 
+def segment_attributes(segment: RemoteLogSegmentMetadata) -> dict[str, int | str]:
+    """What a span says about a segment."""
+    return {
+        "segment_id": str(segment.segment_id.id),
+        "start_offset": segment.start_offset,
+        "end_offset": segment.end_offset,
+        "bytes": segment.segment_size_bytes,
+    }
+
+
 class Telemetry(Protocol):
     """Spans and counters. Names without prefix: `copy.bytes`."""
 
     def span(
         self, name: str, topic_id_partition: TopicIdPartition, attributes: Mapping[str, int | str]
     ) -> AbstractContextManager[None]:
-        """A span around the block; an exception marks it as failed."""
+        """A span around the block; an exception marks it as failed.
+
+        With the attribute `routine` it is exported only then, and spans opened inside it start traces of their own.
+        """
         ...
 
     def count(self, name: str, value: int, topic: str) -> None: ...

@@ -13,7 +13,7 @@ from aquifer_core.segment import (
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
-from opentelemetry import trace
+from aquifer_rpc.request_context import sampled_trace_id
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
@@ -36,8 +36,7 @@ _KNOWN = frozenset({"dsn", "auto.migrate", "pooling", *_NUMBERS})
 
 def current_trace_id() -> str:
     """The current trace id, as 32 hex digits; empty when it is not traced."""
-    context = trace.get_current_span().get_span_context()
-    return format(context.trace_id, "032x") if context.is_valid else ""
+    return sampled_trace_id()
 
 
 class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):

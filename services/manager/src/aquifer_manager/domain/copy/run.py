@@ -19,7 +19,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.offset_constraints import TierOffsets, check_offsets
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.ports import Telemetry, segment_attributes
 from aquifer_manager.domain.scheduling.tasks import (
     ActionKind,
     Deferral,
@@ -208,15 +208,9 @@ class CopyRun:
 
     async def _copy_one(self, flight: _Flight) -> None:
         segment, tip = flight.segment, self._assignment.topic_id_partition
-        attributes: dict[str, int | str] = {
-            "segment_id": str(segment.segment_id.id),
-            "start_offset": segment.start_offset,
-            "end_offset": segment.end_offset,
-            "bytes": segment.segment_size_bytes,
-        }
         self._parts.telemetry.count("copy.requests", 1, tip.topic)
         try:
-            with self._parts.telemetry.span("copy segment", tip, attributes):
+            with self._parts.telemetry.span("copy segment", tip, segment_attributes(segment)):
                 await self._copy(flight)
         except Exception as error:
             flight.error = error

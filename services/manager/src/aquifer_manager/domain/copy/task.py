@@ -78,7 +78,8 @@ class CopyTask:
 
     async def _traced(self, assignment: Assignment) -> TaskOutcome:
         tip = assignment.topic_id_partition
-        with self._telemetry.span("copy", tip, {"leader_epoch": assignment.leader_epoch}):
+        attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
+        with self._telemetry.span("copy check", tip, attributes):
             try:
                 return await self._run(assignment)
             except StaleLeaderEpochError as error:
@@ -107,7 +108,11 @@ class CopyTask:
                 max_segments=self._segments_per_run + 1,
             )
         candidates = select_candidates(log.segments, from_offset, log.last_stable_offset)
-        return await self._copy_all(assignment, log, candidates)
+        if not candidates:
+            return await self._copy_all(assignment, log, candidates)
+        tip = assignment.topic_id_partition
+        with self._telemetry.span("copy", tip, {"leader_epoch": assignment.leader_epoch}):
+            return await self._copy_all(assignment, log, candidates)
 
     async def _copy_all(
         self, assignment: Assignment, log: LogDescription, candidates: list[RolledSegment]

@@ -26,7 +26,7 @@ from aquifer_manager.domain.partitions.topic_config import (
     RetentionOverrides,
     effective_retention,
 )
-from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.ports import Telemetry, segment_attributes
 from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
@@ -88,7 +88,8 @@ class ExpirationTask:
         if assignment is None:
             return TaskOutcome()
         tip = key.topic_id_partition
-        with self._telemetry.span("expire", tip, {"leader_epoch": assignment.leader_epoch}):
+        attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
+        with self._telemetry.span("expire check", tip, attributes):
             try:
                 return await self._run(assignment)
             except StaleLeaderEpochError as error:
@@ -122,6 +123,13 @@ class ExpirationTask:
         plan = await self._due_plan(assignment, log)
         if plan is None or not plan.candidates:
             return TaskOutcome()
+        tip = assignment.topic_id_partition
+        with self._telemetry.span("expire", tip, {"leader_epoch": assignment.leader_epoch}):
+            return await self._expire(assignment, log, plan)
+
+    async def _expire(
+        self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
+    ) -> TaskOutcome:
         await self._raise_log_start(assignment, log, plan)
         # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(
@@ -208,12 +216,7 @@ class ExpirationTask:
             if not self._registry.is_current(assignment):
                 break
             try:
-                await self._deletion.delete(
-                    candidate.metadata,
-                    reason=candidate.reason.value,
-                    broker_id=assignment.broker_id,
-                    leader_epoch=assignment.leader_epoch,
-                )
+                await self._delete(assignment, candidate)
             except StaleLeaderEpochError:
                 raise
             except AquiferError as error:
@@ -223,6 +226,16 @@ class ExpirationTask:
                 assignment.work.deleted_segments += 1
                 actions.append(_action(candidate))
         return actions, failures
+
+    async def _delete(self, assignment: Assignment, candidate: RetentionCandidate) -> None:
+        segment, tip = candidate.metadata, assignment.topic_id_partition
+        with self._telemetry.span("delete segment", tip, segment_attributes(segment)):
+            await self._deletion.delete(
+                segment,
+                reason=candidate.reason.value,
+                broker_id=assignment.broker_id,
+                leader_epoch=assignment.leader_epoch,
+            )
 
     def _log_failure(self, candidate: RetentionCandidate, error: AquiferError) -> None:
         segment = candidate.metadata

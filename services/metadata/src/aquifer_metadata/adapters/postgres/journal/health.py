@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from aquifer_rpc.request_context import untraced
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Meter, get_meter
 from sqlalchemy import text
@@ -25,6 +24,5 @@ class ShardHealth:
 
     async def record(self) -> None:
         """Updates the gauge."""
-        with untraced():
-            result = await self._database.read(lambda connection: connection.execute(_UNSERVED))
+        result = await self._database.read(lambda connection: connection.execute(_UNSERVED))
         self._gauge.set(result.scalar_one())
