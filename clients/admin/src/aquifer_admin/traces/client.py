@@ -48,7 +48,8 @@ class TraceQueries:
 
     async def trace(self, trace_id: str) -> TraceDetail | None:
         """One trace; None if the collector does not have it, or no longer does."""
-        return next(iter(await self._ask(protocol.TRACE, trace_id)), None)
+        found = await self._ask(protocol.TRACE, trace_id)
+        return found[0] if found else None
 
     async def related(self, trace_id: str) -> list[RelatedTrace]:
         """Traces that share offsets, a segment, a WAL file or a span link with this one, oldest first."""

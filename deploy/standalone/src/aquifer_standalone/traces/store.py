@@ -1,0 +1,128 @@
+"""Keeps recent traces within a memory budget, with what is needed to search them."""
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from aquifer_admin.traces.values import Activity, Records
+from aquifer_core.bounds.text import COLLECTED_SPANS, COLLECTOR_MEMORY
+from aquifer_rpc.telemetry import semconv
+
+from aquifer_standalone.traces.spans import Span, Trace
+
+# A trace has the first of these that it contains: a copy of a diskless segment also reads WAL files.
+_ACTIVITIES: Final = {
+    semconv.PRODUCE_SPAN.name: Activity.PRODUCE,
+    semconv.DISKLESS_PRODUCE_SPAN.name: Activity.PRODUCE,
+    semconv.COPY_SEGMENT_SPAN.name: Activity.COPY,
+    semconv.REMOTE_READ_SPAN.name: Activity.COLD_FETCH,
+    semconv.DISKLESS_READ_SPAN.name: Activity.WAL_READ,
+}
+_RANKS: Final = {activity: rank for rank, activity in enumerate(Activity)}
+_OBJECTS: Final = {semconv.SEGMENT_ID.key: "segment", semconv.WAL_FILE.key: "WAL file"}
+# Upper estimates of what CPython needs beside the text itself.
+_TRACE_BYTES: Final = 1300
+_SPAN_BYTES: Final = 800
+_ITEM_BYTES: Final = 180
+
+
+class Extent(NamedTuple):
+    """Records, and the id that tells their topic from an earlier one of its name; empty if unknown."""
+
+    records: Records
+    topic_id: str
+
+
+@dataclass(slots=True, eq=False)
+class KeptTrace:
+    """A trace and what its spans name. `objects` holds phrases such as "segment ID"."""
+
+    trace_id: str
+    start_ns: int
+    trace: Trace = field(default_factory=Trace)
+    activity: Activity = Activity.OTHER
+    ok: bool = True
+    extents: dict[Extent, None] = field(default_factory=dict)
+    objects: set[str] = field(default_factory=set)
+    linked_ids: set[str] = field(default_factory=set)
+    omitted_spans: int = 0
+    size_bytes: int = _TRACE_BYTES
+
+    def add(self, span: Span) -> None:
+        """Ignores a span that an exporter sent again."""
+        spans = self.trace.spans
+        if span.span_id in spans:
+            return
+        self.ok = self.ok and span.ok
+        # The root ends last, and would otherwise be the first span left out.
+        if len(spans) >= COLLECTED_SPANS.most - bool(span.parent_id):
+            self.omitted_spans += 1
+            return
+        spans[span.span_id] = span
+        self.size_bytes += _size_bytes(span)
+        self.start_ns = min(self.start_ns, span.start_ns)
+        found = _ACTIVITIES.get(span.name, Activity.OTHER)
+        self.activity = min(self.activity, found, key=_RANKS.__getitem__)
+        self.linked_ids.update(span.linked_ids)
+        named = span.attributes
+        self.objects.update(
+            f"{noun} {named[key]}" for key, noun in _OBJECTS.items() if key in named
+        )
+        if isinstance(topic := named.get(semconv.TOPIC.key), str):
+            records = Records(
+                topic=topic,
+                partition=_integer(span, semconv.PARTITION),
+                start_offset=_integer(span, semconv.START_OFFSET),
+                end_offset=_integer(span, semconv.END_OFFSET),
+            )
+            self.extents[Extent(records, str(named.get(semconv.TOPIC_ID.key, "")))] = None
+
+
+class TraceStore:
+    """When full, drops the oldest trace of the activity that uses most memory, so that produces do not displace copies."""
+
+    def __init__(self, max_bytes: int = COLLECTOR_MEMORY.most) -> None:
+        self._max_bytes = max_bytes
+        self._traces: dict[str, KeptTrace] = {}
+        self._queues: dict[Activity, OrderedDict[str, None]] = {
+            each: OrderedDict() for each in Activity
+        }
+        self._bytes = dict.fromkeys(Activity, 0)
+
+    def __iter__(self) -> Iterator[KeptTrace]:
+        """In order of arrival."""
+        return iter(self._traces.values())
+
+    def get(self, trace_id: str) -> KeptTrace | None:
+        """The trace with that id."""
+        return self._traces.get(trace_id)
+
+    def add(self, span: Span) -> None:
+        """Keeps a span, and makes room for it."""
+        if (kept := self._traces.get(span.trace_id)) is None:
+            kept = self._traces[span.trace_id] = KeptTrace(span.trace_id, span.start_ns)
+        else:
+            self._uncount(kept)
+        kept.add(span)
+        self._queues[kept.activity][kept.trace_id] = None
+        self._bytes[kept.activity] += kept.size_bytes
+        while sum(self._bytes.values()) > self._max_bytes:
+            largest = max(self._bytes, key=self._bytes.__getitem__)
+            self._uncount(self._traces.pop(next(iter(self._queues[largest]))))
+
+    def _uncount(self, kept: KeptTrace) -> None:
+        del self._queues[kept.activity][kept.trace_id]
+        self._bytes[kept.activity] -= kept.size_bytes
+
+
+def _integer(span: Span, attribute: semconv.Attribute) -> int | None:
+    value = span.attributes.get(attribute.key)
+    return value if type(value) is int else None
+
+
+def _size_bytes(span: Span) -> int:
+    values = (each for each in span.attributes.values() if isinstance(each, str))
+    text = "".join((span.name, span.error, *span.attributes, *values, *span.linked_ids))
+    items = len(span.attributes) + len(span.linked_ids)
+    return _SPAN_BYTES + _ITEM_BYTES * items + len(text) * (1 if text.isascii() else 4)
