@@ -159,6 +159,7 @@ def test_the_minimal_properties_of_a_broker_are_accepted() -> None:
 
 def test_documented_metrics_and_keys_exist() -> None:
     known = {value.name for value in vars(semconv).values() if isinstance(value, semconv.Metric)}
+    known |= {each.key for each in vars(semconv).values() if isinstance(each, semconv.Attribute)}
     known |= set(re.findall(r'"(db\.client\.[\w.]+)"', _source("services/metadata")))
     known |= {definition.name for definition in BROKER_DEFINITIONS}
     known |= set(_code(ROOT / "clients/kafka-plugin/README.md"))

@@ -1,9 +1,16 @@
 """Metrics and the tracer of diskless topics."""
 
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
 from opentelemetry import metrics, trace
+
+from aquifer_broker.log.diskless.segment import DisklessSegment
 
 TRACER: Final = trace.get_tracer("aquifer_broker")
 _METER: Final = metrics.get_meter("aquifer_broker")
@@ -23,3 +30,66 @@ _DURATION: Final = _METER.create_histogram(**semconv.DISKLESS_DURATION.arguments
 def record_stage(stage: str, seconds: float) -> None:
     """Records the duration of `gather`, `put` or `commit`."""
     _DURATION.record(seconds, {semconv.DISKLESS_STAGE.key: stage})
+
+
+def produce_span(request: trace.Span) -> trace.Span:
+    """Starts the span of a request's diskless batches, if the request is sampled."""
+    if not request.is_recording():
+        return trace.INVALID_SPAN
+    name = semconv.DISKLESS_PRODUCE_SPAN.name
+    return TRACER.start_span(name, trace.set_span_in_context(request))
+
+
+@contextmanager
+def put_span(
+    file: WalFileId, size_bytes: int, requests: Iterable[trace.Span]
+) -> Iterator[trace.Span]:
+    """The span of an upload. The requests' spans get the file's name, and a link if they are in other traces."""
+    sampled, name = _sampled(requests), str(file)
+    attributes: dict[str, str | int] = {semconv.WAL_FILE.key: name, semconv.BYTES.key: size_bytes}
+    with _shared_span(semconv.DISKLESS_PUT_SPAN, sampled, attributes) as span:
+        # A request that timed out has ended.
+        for request in filter(lambda each: each.is_recording(), sampled):
+            request.set_attribute(semconv.WAL_FILE.key, name)
+            if request is not sampled[0]:
+                request.add_link(span.get_span_context())
+        yield span
+
+
+def commit_span(puts: Iterable[trace.Span]) -> AbstractContextManager[trace.Span]:
+    """The span of a request to the batch coordinator."""
+    return _shared_span(semconv.DISKLESS_COMMIT_SPAN, _sampled(puts), {})
+
+
+@contextmanager
+def read_span(
+    partition: TopicIdPartition, segment: DisklessSegment, batches: range
+) -> Iterator[None]:
+    """The span of a download from WAL files."""
+    with TRACER.start_as_current_span(semconv.DISKLESS_READ_SPAN.name) as span:
+        if span.is_recording():
+            first, after = segment.offsets[batches.start], segment.offsets[batches.stop]
+            span.set_attributes(
+                partition_attributes(partition) | offset_attributes(first, after - 1)
+            )
+            span.set_attribute(semconv.BYTES.key, segment.size_of(batches))
+            if file := next(filter(None, segment.files[batches.start : batches.stop]), None):
+                span.set_attribute(semconv.WAL_FILE.key, str(file))
+        yield
+
+
+def _sampled(spans: Iterable[trace.Span]) -> list[trace.Span]:
+    return [each for each in dict.fromkeys(spans) if each.get_span_context().trace_flags.sampled]
+
+
+def _shared_span(
+    declared: semconv.Span, causes: list[trace.Span], attributes: Mapping[str, str | int]
+) -> AbstractContextManager[trace.Span]:
+    """Work for several traces belongs to the first and is linked to the others. Without any, it is routine."""
+    parent, *others = causes or [trace.INVALID_SPAN]
+    return TRACER.start_as_current_span(
+        declared.name,
+        context=trace.set_span_in_context(parent),
+        links=[trace.Link(each.get_span_context()) for each in others],
+        attributes=attributes if causes else {**attributes, semconv.ROUTINE.key: True},
+    )

@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, QuotaExceededError
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
 from opentelemetry import trace
 
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
@@ -207,7 +208,9 @@ class RemoteReads:
     async def _fetch(self, request: RemoteFetch) -> _ReadResult:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        with _TRACER.start_as_current_span("remote read", attributes=_attributes(request)) as span:
+        with _TRACER.start_as_current_span(
+            semconv.REMOTE_READ_SPAN.name, attributes=_attributes(request)
+        ) as span:
             try:
                 async with asyncio.timeout(self._deadline_s):
                     fetched = await self._path.fetch(request, self._deadline_s)
@@ -217,6 +220,9 @@ class RemoteReads:
                 ) from error
             run = RecordRun(request.fetch_offset, fetched.pieces)
             span.set_attribute(semconv.BYTES.key, run.size_bytes)
+            span.set_attributes(offset_attributes(request.fetch_offset, run.end_offset - 1))
+            if (segment := fetched.plan.segment) is not None:
+                span.set_attribute(semconv.SEGMENT_ID.key, str(segment.segment_id.id))
         return _ReadResult(plan=fetched.plan, run=run, took_s=loop.time() - began_s)
 
     def _advance_reader(
@@ -297,8 +303,7 @@ class RemoteReads:
 
 def _attributes(request: RemoteFetch) -> dict[str, str | int]:
     return {
-        semconv.TOPIC.key: request.topic_id_partition.topic,
-        semconv.PARTITION.key: request.topic_id_partition.partition,
+        **partition_attributes(request.topic_id_partition),
         semconv.FETCH_OFFSET.key: request.fetch_offset,
     }
 

@@ -1,0 +1,183 @@
+"""Spans of Produce requests. Sampling is decided here, because even a span that the SDK drops costs microseconds."""
+
+import asyncio
+import random
+import struct
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from aquifer_core.bounds.text import TRACED_BATCHES
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
+from aquifer_rpc.telemetry.sampling import SamplingRule
+from opentelemetry import trace
+from opentelemetry.context import Context
+
+from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.protocol.messages.produce import (
+    PartitionProduceData,
+    PartitionResponse,
+    ProduceRequest,
+    ProduceResponse,
+    key_of,
+)
+
+_TRACER: Final = trace.get_tracer("aquifer_broker")
+_LAST_OFFSET_DELTA: Final = struct.Struct(">23xi")
+_BROKER_BATCHES_PER_S: Final = 100
+_TOPIC_BATCHES_PER_S: Final = 10
+_BURST_S: Final = 10.0
+_MAX_TOPICS: Final = 10_000
+
+
+class ProduceSampler:
+    """Applies the operator's ratio. Without one it traces at a limited rate, of which a busy topic gets only a share."""
+
+    def __init__(
+        self, rule: SamplingRule | None, now_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._ratio = 0.0 if rule is None else rule.ratio
+        self._is_limited = rule is not None and rule.is_default
+        self._now_s = now_s
+        # Token buckets, each kept as the time from which it has a token.
+        self._free_s = -float("inf")
+        self._topic_free_s: dict[int, float] = {}
+
+    def takes(self, body: ProduceRequest, version: int) -> bool:
+        """Whether to trace the request."""
+        if not self._is_limited:
+            return self._ratio > 0 and random.random() < self._ratio
+        now_s = self._now_s()
+        if now_s < self._free_s:
+            return False
+        for topic in body.topic_data:
+            # A hash bounds memory for any topic name.
+            if self._topic_free_s.get(hash(key_of(topic, version)), now_s) <= now_s:
+                self._charge(body, version, now_s)
+                return True
+        return False
+
+    def _charge(self, body: ProduceRequest, version: int, now_s: float) -> None:
+        if len(self._topic_free_s) > _MAX_TOPICS:
+            self._topic_free_s.clear()
+        full_s = now_s - _BURST_S
+        batches = Counter(hash(key) for key, _ in _traced_batches(body, version))
+        for key, count in batches.items():
+            free_s = max(self._topic_free_s.get(key, full_s), full_s) + count / _TOPIC_BATCHES_PER_S
+            # A busy topic also travels in the requests that are traced for others.
+            self._topic_free_s[key] = min(free_s, now_s + _BURST_S)
+        self._free_s = max(self._free_s, full_s) + max(batches.total(), 1) / _BROKER_BATCHES_PER_S
+
+
+class _Batch(NamedTuple):
+    attributes: dict[str, str | int]
+    last_offset_delta: int
+
+
+class ProduceTrace:
+    """The span of a sampled request. It describes the only batch itself, and has a child for each of several.
+
+    The span is never current, because tasks that an append starts would keep it as their parent.
+    """
+
+    def __init__(
+        self, body: ProduceRequest, version: int, find_topic: Callable[[TopicKey], TopicInfo | None]
+    ) -> None:
+        self._start_ns = time.time_ns()
+        self._batches = [
+            _batch(key, find_topic(key), data) for key, data in _traced_batches(body, version)
+        ]
+        attributes: dict[str, str | int] = {
+            semconv.ACKS.key: body.acks,
+            semconv.BATCHES.key: sum(len(topic.partition_data) for topic in body.topic_data),
+        }
+        if self._batches and semconv.TOPIC.key in self._batches[0].attributes:
+            attributes[semconv.TOPIC.key] = self._batches[0].attributes[semconv.TOPIC.key]
+        self.span: Final = _TRACER.start_span(
+            semconv.PRODUCE_SPAN.name,
+            context=Context(),
+            kind=trace.SpanKind.SERVER,
+            attributes=attributes,
+            start_time=self._start_ns,
+        )
+
+    def end_with(self, respond: Callable[[], ProduceResponse]) -> ProduceResponse:
+        """Builds the response, and ends the span with its results."""
+        response = respond()
+        self._end(
+            [each for topic in response["responses"] for each in topic["partition_responses"]]
+        )
+        return response
+
+    def end_after(
+        self,
+        stored: asyncio.Future[Any] | None,
+        outcomes: Sequence[PartitionResponse | Callable[[], PartitionResponse]],
+    ) -> None:
+        """For a request without a response: ends the span once its diskless batches, if any, have results."""
+
+        def end(_: object = None) -> None:
+            self._end([each() if callable(each) else each for each in outcomes])
+
+        if stored is None:
+            end()
+        else:
+            stored.add_done_callback(end)
+
+    def _end(self, results: Sequence[PartitionResponse]) -> None:
+        end_ns = time.time_ns()
+        if len(results) == 1:
+            _describe(self.span, self._batches[0], results[0])
+        else:
+            parent = trace.set_span_in_context(self.span)
+            for batch, result in zip(self._batches, results, strict=False):
+                name = semconv.PRODUCE_BATCH_SPAN.name
+                child = _TRACER.start_span(name, context=parent, start_time=self._start_ns)
+                _describe(child, batch, result)
+                child.end(end_ns)
+            if (failed := next((each for each in results if each["error_code"]), None)) is not None:
+                _fail(self.span, failed)
+        self.span.end(end_ns)
+
+
+def _traced_batches(
+    body: ProduceRequest, version: int
+) -> list[tuple[TopicKey, PartitionProduceData]]:
+    batches = (
+        (key_of(topic, version), data) for topic in body.topic_data for data in topic.partition_data
+    )
+    return list(islice(batches, TRACED_BATCHES.most))
+
+
+def _batch(key: TopicKey, topic: TopicInfo | None, data: PartitionProduceData) -> _Batch:
+    records = data.records or b""
+    attributes: dict[str, str | int] = {
+        semconv.PARTITION.key: data.index,
+        semconv.BYTES.key: len(records),
+    }
+    if topic is not None and topic.partition(data.index) is not None:
+        attributes |= partition_attributes(topic.id_of(data.index))
+    elif topic is not None or isinstance(key, str):
+        attributes[semconv.TOPIC.key] = str(key) if topic is None else topic.name
+    has_header = len(records) >= _LAST_OFFSET_DELTA.size
+    return _Batch(attributes, _LAST_OFFSET_DELTA.unpack_from(records)[0] if has_header else -1)
+
+
+def _describe(span: trace.Span, batch: _Batch, result: PartitionResponse) -> None:
+    span.set_attributes(batch.attributes)
+    if result["error_code"]:
+        _fail(span, result)
+    else:
+        first = result["base_offset"]
+        span.set_attributes(offset_attributes(first, first + batch.last_offset_delta))
+
+
+def _fail(span: trace.Span, result: PartitionResponse) -> None:
+    """Leaves out the error message, which may quote a record or a transactional id."""
+    name = result["error_code"].name.upper()
+    span.set_attribute(semconv.KAFKA_ERROR.key, name)
+    span.set_status(trace.StatusCode.ERROR, name)
