@@ -15,6 +15,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import psutil
 from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
@@ -39,6 +40,12 @@ _SINGLE_RECORDS = {"batch.num.messages": 1}
 
 
 async def latency():
+    # Brokers otherwise trace only a few produces a second.
+    with patch.dict(os.environ, OTEL_TRACES_SAMPLER="parentbased_always_on"):
+        return await _latency()
+
+
+async def _latency():
     figures = {}
     async with TraceCollector() as collector, _cluster(collector.endpoint) as stack:
         for partitions in (_PARTITIONS, 100, 1000):

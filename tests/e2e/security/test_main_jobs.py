@@ -19,6 +19,10 @@ from fixtures.apache_kafka.cluster import kafka_stack_settings
 from fixtures.clients.kafka_traffic import Puller
 from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
 from fixtures.polling import eventually
+from fixtures.stack.traces import (
+    assert_routine_work_left_only_failures,
+    assert_steps_find_one_another,
+)
 from fixtures.supervised import running
 
 pytestmark = [pytest.mark.xdist_group("security"), pytest.mark.timeout(600)]
@@ -82,6 +86,9 @@ async def test_each_kind_of_topic(secure_suite):
                     **shared,
                 )
             )
+    for kind in ("classic", "diskless", "coordinated"):
+        await assert_steps_find_one_another(secure_suite, f"main-{kind}")
+    await assert_routine_work_left_only_failures(secure_suite)
     for event in ("DeleteLogSegmentData.*main-classic", "DeleteWalFiles"):
         pattern = re.compile(f'"principal": "manager".*{event}')
         await eventually(lambda p=pattern: p.search(secure_suite.log_text("storage")), 180, 0.5)

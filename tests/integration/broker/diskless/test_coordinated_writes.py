@@ -18,15 +18,13 @@ from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_standalone.kafka.tools import KafkaTools
 from fixtures.apache_kafka.differential import Probe
 from fixtures.broker.logs import client_batch
+from fixtures.broker.tracing import trace_brokers
 from fixtures.clients.kafka_quotas import set_quota
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
@@ -138,10 +136,7 @@ async def test_a_producer_keeps_its_order_and_epoch_across_brokers(cluster, monk
 
 
 async def test_acks_timestamps_quotas_metrics_and_traces(cluster, monkeypatch):
-    exporter, provider, counted = InMemorySpanExporter(), TracerProvider(), Counter()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    for name in ("diskless.telemetry", "handlers.produce.diskless"):
-        monkeypatch.setattr(f"aquifer_broker.{name}.TRACER", provider.get_tracer("test"))
+    exporter, counted = trace_brokers(monkeypatch), Counter()
     monkeypatch.setattr(committer, "produced", lambda topic, size: counted.update({topic: size}))
     async with KafkaWire(cluster.any.port("PLAINTEXT")) as wire:
         topic = WireTopic(wire, "t", uuid.uuid4())

@@ -16,14 +16,12 @@ from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.logs import NOW_MS, client_batch
 from fixtures.broker.node import bootstrap
 from fixtures.broker.replicated_brokers import produce, receive_produce, send_produce
+from fixtures.broker.tracing import trace_brokers
 from fixtures.clients import kafka_clients
 from fixtures.clients.kafka_clients import in_thread, kafka
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 OK = ErrorCode.none
 
@@ -268,16 +266,7 @@ async def test_delete_records_retention_and_deletion_release_files_and_cache(clu
 
 @with_brokers(2)
 async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monkeypatch):
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    for name in (
-        "diskless.telemetry.TRACER",
-        "diskless.leader.TRACER",
-        "handlers.produce_diskless.TRACER",
-        "peers.client._TRACER",
-        "peers.dispatch._TRACER",
-    ):
-        monkeypatch.setattr(f"aquifer_broker.{name}", provider.get_tracer("test"))
+    exporter = trace_brokers(monkeypatch)
     await cluster.create(1, 2, diskless_enable="true")
     await produce(await cluster.connect(2), client_batch())
     names = {"diskless/produce", "diskless/put", "broker/COMMIT_BATCHES", "diskless/replicate"}

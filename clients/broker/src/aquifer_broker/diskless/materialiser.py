@@ -229,7 +229,8 @@ class Materialiser:
         batches = segment.limited(batches[:_DOWNLOAD_BATCHES], _DOWNLOAD_BYTES)
         try:
             async with self._shared.memory.hold(segment.size_of(batches)):
-                return await self._assemble(segment, batches)
+                with telemetry.read_span(self._log.topic_id_partition, segment, batches):
+                    return await self._assemble(segment, batches)
         except (AquiferError, TimeoutError) as error:
             outcome = "unavailable"
             if isinstance(error, RemoteResourceNotFoundError | CorruptDataError):

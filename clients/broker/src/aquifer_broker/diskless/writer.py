@@ -279,13 +279,8 @@ class WalWriter:
         file_id = WalFileId(
             view.wal_epoch, self._node_id, max(view.broker_epoch, 0), next(self._sequences)
         )
-        parent, *others = dict.fromkeys(request.span for request in file.requests)
-        with telemetry.TRACER.start_as_current_span(
-            semconv.DISKLESS_PUT_SPAN.name,
-            context=trace.set_span_in_context(parent),
-            links=[trace.Link(span.get_span_context()) for span in others],
-            attributes={semconv.BYTES.key: file.size_bytes},
-        ) as span:
+        requests = (request.span for request in file.requests)
+        with telemetry.put_span(file_id, file.size_bytes, requests) as span:
             try:
                 await self._put(file_id, file)
             except (AquiferError, TimeoutError) as error:

@@ -16,7 +16,6 @@ from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.commits import Code, Commit, Result
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.placeholder import Coordinates
-from aquifer_rpc.telemetry import semconv
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
@@ -199,13 +198,8 @@ class CoordinatorCommitter:
         return due, ids
 
     async def _send_traced(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
-        parent, *others = dict.fromkeys(each.span for each in due)
         telemetry.COMMIT_REQUESTS.add(1)
-        with telemetry.TRACER.start_as_current_span(
-            semconv.DISKLESS_COMMIT_SPAN.name,
-            context=trace.set_span_in_context(parent),
-            links=[trace.Link(span.get_span_context()) for span in others],
-        ) as span:
+        with telemetry.commit_span(each.span for each in due) as span:
             await self._send(due, ids)
             if self._failing_since_s < inf:
                 span.set_status(trace.StatusCode.ERROR, self._failure)

@@ -10,12 +10,12 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.ids import TopicIdPartition
-from aquifer_rpc.telemetry import semconv
 from kio.schema.errors import ErrorCode
+from opentelemetry import trace
 
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
-from aquifer_broker.diskless.telemetry import TRACER
+from aquifer_broker.diskless.telemetry import produce_span
 from aquifer_broker.diskless.writer import WalWriter, Write, WriteRequest
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
@@ -42,8 +42,11 @@ class DisklessWrites:
         batches: Those handed over so far.
     """
 
-    def __init__(self, services: BrokerServices, client: Client, admission: BatchAdmission) -> None:
+    def __init__(
+        self, services: BrokerServices, client: Client, admission: BatchAdmission, span: trace.Span
+    ) -> None:
         self.batches: list[tuple[TopicIdPartition, RecordBatch]] = []
+        self._span = span
         self._services = services
         self._client = client
         self._admission = admission
@@ -151,7 +154,7 @@ class DisklessWrites:
                 self._additions,
             ),
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
-            span=TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name),
+            span=produce_span(self._span),
             # Closing the connection is the only way to notify a producer with acks=0.
             on_failure=self._client.leave if body.acks == 0 else None,
         )

@@ -16,13 +16,16 @@ from typing import Final, NamedTuple
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
+from aquifer_rpc.telemetry.sampling import current_rule
 from kio.schema.errors import ErrorCode
+from opentelemetry.trace import INVALID_SPAN, Span
 
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
+from aquifer_broker.handlers.produce.tracing import ProduceSampler, ProduceTrace
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
 from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Client, Deferred
@@ -65,6 +68,7 @@ class ProduceHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
         self._gaps = SequenceGaps()
+        self._sampler = ProduceSampler(current_rule())
 
     async def __call__(
         self, call: Call[ProduceRequest]
@@ -74,7 +78,12 @@ class ProduceHandler:
         body, version = call.body, call.version
         commits = PendingCommits(millis(body.timeout) / 1000)
         admission = BatchAdmission(call, self._services.clock)
-        diskless = DisklessWrites(self._services, call.client, admission)
+        traced: ProduceTrace | None = None
+        span: Span = INVALID_SPAN
+        if self._sampler.takes(body, version):
+            traced = ProduceTrace(body, version, self._services.find_topic)
+            span = traced.span
+        diskless = DisklessWrites(self._services, call.client, admission, span)
         appends = (
             self._append(
                 body,
@@ -97,11 +106,15 @@ class ProduceHandler:
         )
         stored = diskless.seal()
         if body.acks == 0:
+            if traced is not None:
+                traced.end_after(stored, outcomes)
             _close_on_failure(outcomes)
             return None
         # A deferred response must not keep the request's records in memory.
         topics = [(key_of(each, version), len(each.partition_data)) for each in body.topic_data]
         respond = partial(self._response, topics, outcomes, sequenced_batches(body, version))
+        if traced is not None:
+            respond = partial(traced.end_with, respond)
         if commits or stored is not None:
             # librdkafka sends one batch per request, and a connection must be able to fill a WAL file.
             weight = min(sum(count or 1 for _, count in topics), DEFAULT_WEIGHT)
