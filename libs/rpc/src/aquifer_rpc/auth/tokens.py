@@ -46,6 +46,17 @@ def read_lines(path: Path) -> dict[int, str]:
     return {number: line for number, line in enumerate(lines, start=1) if line}
 
 
+class GivenToken:
+    """A token that is not the process's own."""
+
+    def __init__(self, token: str) -> None:
+        self._token = token
+
+    def header(self) -> tuple[str, str]:
+        """Metadata for a call."""
+        return AUTHORIZATION_KEY, f"Bearer {self._token}"
+
+
 class TokenFile:
     """A client's token. The last valid one stays in use while the file is invalid."""
 

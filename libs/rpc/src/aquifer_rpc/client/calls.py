@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterable, Callable
-from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
 from aquifer_core.cluster_metadata.database_position import POSITION_HEADER
 
-from aquifer_rpc.auth.tokens import TokenFile
+from aquifer_rpc.auth.tokens import GivenToken, TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
@@ -23,6 +23,7 @@ from aquifer_rpc.request_context import text_metadata
 
 Req = TypeVar("Req")
 Res = TypeVar("Res")
+M = TypeVar("M")
 
 FOREVER: Final = float("inf")
 
@@ -98,6 +99,17 @@ async def call_upload(
     return answer
 
 
+def with_token(method: M, token: str) -> M:
+    """A stub method that sends another bearer token than its channel's.
+
+    Raises:
+        ValueError: the channel has no token, so it may be in plaintext.
+    """
+    if _ours(method).token is None:
+        raise ValueError("only a channel with a token of its own can send another")
+    return cast(M, replace(_ours(method), token=GivenToken(token)))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
     """A stub method on a `Channel`, wrapping one gRPC callable per endpoint.
@@ -110,7 +122,7 @@ class Method:
     bound: WeakKeyDictionary[Endpoint, Any] = field(default_factory=WeakKeyDictionary)
     resolver: Resolver
     policy: RetryPolicy
-    token: TokenFile | None
+    token: TokenFile | GivenToken | None
     default_deadline_s: float
     request_streaming: bool
     response_streaming: bool
