@@ -51,6 +51,19 @@ def test_every_command_reports_its_version(prefix, command):
     assert run(prefix / "bin" / command, "--version", cwd=prefix) == f"{command} {__version__}\n"
 
 
+def test_it_holds_the_consoles_templates_and_static_files(prefix):
+    def files(package):
+        found = (*package.glob("web/templates/*"), *package.glob("web/static/*"))
+        return {each.relative_to(package) for each in found}
+
+    installed = files(site_packages(prefix) / "aquifer_admin")
+    assert (
+        installed
+        == files(ROOT / "clients/admin/src/aquifer_admin")
+        > {Path("web/static/console.css")}
+    )
+
+
 def test_the_demo_tiers_a_little_data_fails_over_and_shows_a_fetch(prefix, tmp_path):
     demo = (prefix / "bin/aquifer-standalone", "demo", "--megabytes=1", "--data=kept")
     output = run(*demo, cwd=tmp_path)

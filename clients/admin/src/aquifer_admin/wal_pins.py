@@ -1,10 +1,13 @@
 """Says what a partition waits for before it releases its WAL files."""
 
+from contextlib import aclosing
 from typing import Final
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.cluster_metadata.wal import PinReason
 
+from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 
 WAITING_FOR: Final[dict[str, str]] = {
@@ -20,6 +23,14 @@ _COORDINATED: Final[dict[str, str]] = WAITING_FOR | {
     PinReason.NOT_RELEASED: "its records to be tiered, and the next checkpoint",
     PinReason.NO_LEADER: "a home; start any broker",
 }
+
+
+async def read_leader_pins(session: Session) -> list[Document]:
+    """The partitions of leader-based topics that keep WAL files, each with the number of its `files`."""
+    peer = session.peer(Role.METADATA)
+    stub = WalMetadataServiceStub(peer.channel)
+    async with aclosing(peer.read(stub.ListWalPins, pb.ListWalPinsRequest())) as responses:
+        return [{**pin_document(each), "files": each.files} async for each in responses]
 
 
 def pin_document(pins: pb.ListWalPinsResponse | pb.ListJournalPinsResponse) -> Document:

@@ -1,6 +1,5 @@
 """`aquifer wal`: the WAL files of diskless topics, and what keeps them from being deleted."""
 
-from contextlib import aclosing
 from heapq import merge
 from itertools import islice
 from typing import Annotated, Final
@@ -25,7 +24,7 @@ from aquifer_admin.render import (
     table,
 )
 from aquifer_admin.wal_files import describe_wal, recorded_files
-from aquifer_admin.wal_pins import WAITING_FOR, pin_document
+from aquifer_admin.wal_pins import WAITING_FOR, pin_document, read_leader_pins
 
 _NAMED_PARTITIONS: Final = 4
 
@@ -98,7 +97,7 @@ async def wal(
         return await _release(session, release)
     found = await describe_wal(session)
     coordinated = await read_coordinated_wal(session)
-    pins = await _pins(session)
+    pins = await read_leader_pins(session)
     pins += [{**pin_document(each), "files": count} for each, count in coordinated.pins]
     now_ms = SystemClock().now_ms()
     epochs = [_epoch_document(each, now_ms) for each in coordinated.epochs]
@@ -145,13 +144,6 @@ async def wal(
 
 def _caption(limit: int, total: int) -> str | None:
     return f"{limit} of {total}; --limit 0 lists all" if 0 < limit < total else None
-
-
-async def _pins(session: Session) -> list[Document]:
-    peer = session.peer(Role.METADATA)
-    stub = WalMetadataServiceStub(peer.channel)
-    async with aclosing(peer.read(stub.ListWalPins, pb.ListWalPinsRequest())) as responses:
-        return [{**pin_document(each), "files": each.files} async for each in responses]
 
 
 def _epoch_document(epoch: Epoch, now_ms: int) -> Document:

@@ -1,0 +1,1 @@
+"""The console: read-only web pages over the queries of the command."""

@@ -1,0 +1,89 @@
+"""The geometry of a partition's bar. Its axis is offsets, and positions are percentages."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+from aquifer_admin.costs.extents import Extent, PartitionExtents
+from aquifer_admin.kafka.positions import Position
+
+_MOST_MARKERS: Final = 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stretch:
+    """Offsets that are in the same places; `end_offset` is exclusive."""
+
+    start_offset: int
+    end_offset: int
+    places: tuple[str, ...]
+    left: float
+    width: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Marker:
+    """A group's position. `lag` is None while the end of the log is unknown."""
+
+    position: Position
+    lag: int | None
+    left: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Bar:
+    """A partition's bar, without stretches if it is empty. `groups` has those furthest behind first."""
+
+    extents: PartitionExtents
+    stretches: Sequence[Stretch]
+    groups: Sequence[Marker]
+
+    @property
+    def markers(self) -> Sequence[Marker]:
+        """The groups that are drawn."""
+        return self.groups[:_MOST_MARKERS]
+
+
+def bar_of(partition: PartitionExtents, positions: Sequence[Position]) -> Bar:
+    """Whatever lies outside the log, such as an expired segment or position, is drawn at its edge."""
+    start, end = partition.start_offset, max(partition.start_offset, partition.end_offset)
+
+    def within(offset: int) -> int:
+        return min(max(offset, start), end)
+
+    def percent(offset: int) -> float:
+        return 100 * (within(offset) - start) / (end - start) if end > start else 100
+
+    known: dict[str, Extent | None] = {
+        "bucket": partition.bucket,
+        "wal": partition.wal,
+        "disk": partition.disk,
+    }
+    ranges = {
+        place: (within(extent.start_offset), within(extent.end_offset))
+        for place, extent in known.items()
+        # A diskless log has offsets on a broker even when no byte of it is there.
+        if extent and extent.end_offset > extent.start_offset and extent.size_bytes != 0
+    }
+    edges = sorted({edge for pair in ranges.values() for edge in pair})
+    stretches = [
+        Stretch(
+            start_offset=low,
+            end_offset=high,
+            places=places,
+            left=round(percent(low), 2),
+            width=round(percent(high) - percent(low), 2),
+        )
+        for low, high in pairwise(edges)
+        if (places := tuple(name for name, (first, last) in ranges.items() if first <= low < last))
+    ]
+    groups = [
+        Marker(
+            position=each,
+            lag=None if partition.log is None else each.lag(end),
+            left=round(percent(each.offset), 2),
+        )
+        for each in sorted(positions, key=lambda each: (each.offset, each.group))
+    ]
+    return Bar(extents=partition, stretches=stretches, groups=groups)

@@ -1,0 +1,58 @@
+"""The overview, and the list of topics."""
+
+import asyncio
+from dataclasses import replace
+from itertools import groupby
+from typing import Any, Final
+
+from aiohttp import web
+
+from aquifer_admin.connection import Role
+from aquifer_admin.web.attention import findings
+from aquifer_admin.web.paging import page_of
+from aquifer_admin.web.queries import Queries
+from aquifer_admin.web.site import SITE, render
+
+routes: Final = web.RouteTableDef()
+
+
+async def read(queries: Queries) -> dict[str, Any]:
+    """The values of the overview."""
+    services, health, brokers, wal, usage = await asyncio.gather(
+        queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
+    )
+    has_no_nodes = brokers.value is not None and not brokers.value.loads
+    if has_no_nodes and services.value is not None:
+        # Apache Kafka has its own RemoteLogManager.
+        used = [
+            each for each in services.value if each.role is not Role.MANAGER or not each.problem
+        ]
+        services = replace(services, value=used)
+    loads = brokers.value.loads if brokers.value else ()
+    return {
+        "zones": {zone: list(own) for zone, own in groupby(loads, lambda each: each.rack)},
+        "most_partitions": max((each.replicas + each.homes for each in loads), default=0),
+        "services": services,
+        "health": health,
+        "brokers": brokers,
+        "wal": wal,
+        "usage": usage,
+        "has_no_nodes": has_no_nodes,
+        "findings": findings(services.value or (), health.value, brokers.value, wal.value),
+    }
+
+
+@routes.get("/")
+async def _overview(request: web.Request) -> web.Response:
+    return render(request, "overview.html", **await read(request.app[SITE].queries))
+
+
+@routes.get("/topics")
+async def _topics(request: web.Request) -> web.Response:
+    usage = await request.app[SITE].queries.usage()
+    search = request.query.get("search", "").strip()
+    topics, wanted = usage.value.costs.topics if usage.value else (), search.casefold()
+    found = [each for each in topics if wanted in each.extents.name.casefold()]
+    if request.query.get("order") != "cost":
+        found.sort(key=lambda each: each.extents.name)
+    return render(request, "topics.html", usage=usage, search=search, page=page_of(request, found))

@@ -1,0 +1,124 @@
+"""A topic: a bar for each partition, and the groups, explanations and segments of one of them."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, Final
+
+from aiohttp import web
+from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid
+
+from aquifer_admin import documents
+from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
+from aquifer_admin.web.bars import bar_of
+from aquifer_admin.web.paging import page_of, whole_number
+from aquifer_admin.web.queries import Queries
+from aquifer_admin.web.readings import Reading
+from aquifer_admin.web.site import SITE, render
+
+routes: Final = web.RouteTableDef()
+
+_BARS_PER_PAGE: Final = 16
+_SEGMENTS_PER_PAGE: Final = 15
+
+
+@routes.get("/topics/{name}")
+async def _topic(request: web.Request) -> web.Response:
+    queries, name = request.app[SITE].queries, request.match_info["name"]
+    wanted_id = request.query.get("id")
+    usage = await queries.usage()
+    source: Reading[Any] = usage
+    named = (
+        [each for each in usage.value.extents.topics if each.name == name] if usage.value else []
+    )
+    if usage.value and not any(wanted_id in (None, each.topic_id) for each in named):
+        source = await queries.topics_named(name)
+        named = list(source.value.topics) if source.value else []
+    if source.error is not None:
+        raise source.error
+    if source.value is None:
+        return render(request, "waiting.html", title=name, source=source)
+    topic = _choose(named, wanted_id)
+    costs = usage.value.costs if usage.value else None
+    cost = costs and next((each for each in costs.topics if each.extents is topic), None)
+    return render(
+        request,
+        "topic.html",
+        source=source,
+        notices=costs.notices if costs else (),
+        topic=topic,
+        namesakes=[each for each in named if each is not topic],
+        cost=cost,
+        currency=costs and costs.prices.currency,
+        **await _partitions(request, queries, topic),
+    )
+
+
+def _choose(named: Sequence[TopicExtents], topic_id: str | None) -> TopicExtents:
+    """Clusters that share the services may share a name; that of the broker nodes comes first."""
+    for each in sorted(named, key=lambda each: each.is_apache_kafka):
+        if topic_id in (None, each.topic_id):
+            return each
+    raise RemoteResourceNotFoundError(
+        "No topic of this name has this id. It may have been deleted and created again."
+    )
+
+
+async def _partitions(
+    request: web.Request, queries: Queries, topic: TopicExtents
+) -> dict[str, Any]:
+    index = _index_of(topic.partitions, _number(request, "partition"))
+    page = page_of(request, topic.partitions, _BARS_PER_PAGE, showing=index or 0)
+    selected = page.rows[0] if index is None else topic.partitions[index]
+    number, offset = selected.partition, _number(request, "offset")
+    if segment_id := request.query.get("segment"):
+        KafkaUuid.parse(segment_id)
+    # Apache Kafka keeps its groups and its tiering tasks to itself.
+    positions, why, segments, history = await asyncio.gather(
+        queries.positions(topic.known) if topic.known else _not_asked(),
+        queries.why(topic, number, offset) if topic.known and _is_tiered(topic) else _not_asked(),
+        queries.segments(topic, number),
+        queries.history(topic, number, segment_id) if segment_id else _not_asked(),
+    )
+    by_partition = defaultdict(list)
+    for each in (positions and positions.value) or ():
+        by_partition[each.partition].append(each)
+    listed = page_of(request, (segments.value or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page")
+    replicas = topic.known.partitions if topic.known else ()
+    return {
+        "page": page,
+        "bars": [bar_of(each, by_partition[each.partition]) for each in page.rows],
+        "selected": bar_of(selected, by_partition[number]),
+        "replicas": next((each for each in replicas if each.partition == number), None),
+        "positions": positions,
+        "why": why,
+        "segments": segments,
+        "segment_page": listed,
+        "segment_rows": list(map(documents.segment, listed.rows)),
+        "history": history,
+    }
+
+
+def _is_tiered(topic: TopicExtents) -> bool:
+    return topic.kind is not Kind.UNTIERED or bool(topic.remote_segments)
+
+
+async def _not_asked() -> None:
+    return None
+
+
+def _number(request: web.Request, name: str) -> int | None:
+    text = request.query.get(name, "").strip()
+    return whole_number(text, name) if text else None
+
+
+def _index_of(partitions: Sequence[PartitionExtents], number: int | None) -> int | None:
+    if number is None:
+        return None
+    for index, each in enumerate(partitions):
+        if each.partition == number:
+            return index
+    raise RemoteResourceNotFoundError(
+        f"This topic has no partition {number}; the highest is {partitions[-1].partition}."
+    )

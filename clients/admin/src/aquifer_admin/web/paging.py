@@ -1,0 +1,54 @@
+"""Long lists, a page at a time."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from aiohttp import web
+from aquifer_core.errors import InvalidRequestError
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Page(Generic[T]):
+    """Part of a list. `number` and `first` count from 1."""
+
+    rows: Sequence[T]
+    parameter: str
+    number: int
+    last_number: int
+    first: int
+    total: int
+
+
+def page_of(
+    request: web.Request,
+    rows: Sequence[T],
+    size: int = 50,
+    parameter: str = "page",
+    *,
+    showing: int = 0,
+) -> Page[T]:
+    """The page that the URL asks for, or else the one with the row at index `showing`. Past the end, the last."""
+    last_number = max(1, -(-len(rows) // size))
+    asked = request.query.get(parameter)
+    number = showing // size + 1 if asked is None else whole_number(asked, "page")
+    number = min(max(1, number), last_number)
+    start = (number - 1) * size
+    return Page(
+        rows=rows[start : start + size],
+        parameter=parameter,
+        number=number,
+        last_number=last_number,
+        first=start + 1,
+        total=len(rows),
+    )
+
+
+def whole_number(text: str, name: str) -> int:
+    """Raises `InvalidRequestError` unless the text is a number that fits an offset. It may have commas, as pages show it."""
+    digits = text.strip().replace(",", "")
+    if not (digits.isascii() and digits.isdecimal() and len(digits) <= 18):
+        raise InvalidRequestError(f"The {name} must be a whole number of up to 18 digits.")
+    return int(digits)

@@ -1,0 +1,230 @@
+"""The queries of the command, as readings. They use only RPCs that a viewer may call."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Self, TypeVar
+
+from aquifer.common.v1.partition_pb2 import TopicIdPartition
+from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
+from aquifer.metadata.v1.remote_log_metadata_service_pb2 import GetSegmentHistoryRequest
+from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer_core.errors import AquiferError
+from aquifer_rpc.client.calls import call_unary
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from aquifer_admin import documents
+from aquifer_admin.cluster import in_parallel, read_segments, read_snapshot
+from aquifer_admin.commands.status import status
+from aquifer_admin.connection import Peer, Role, Session, cause
+from aquifer_admin.coordinated.journal import read_pins, read_shards
+from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
+from aquifer_admin.costs.model import Costs, estimate_costs
+from aquifer_admin.costs.prices import Prices
+from aquifer_admin.documents import Document
+from aquifer_admin.explanations import read_explanations
+from aquifer_admin.kafka.positions import Position, topic_positions
+from aquifer_admin.managed import read_partitions
+from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
+from aquifer_admin.moves.progress import MoveInProgress, read_moves
+from aquifer_admin.wal_files import describe_wal
+from aquifer_admin.wal_pins import pin_document, read_leader_pins
+from aquifer_admin.web.readings import WAIT_S, Reading, Readings
+
+T = TypeVar("T")
+
+_HEALTH_DEADLINE_S: Final = 2.0
+_LARGE_CLUSTER: Final = 2_000
+"""Partitions from which a topic's queries may queue behind those of the whole cluster."""
+_LARGE_CLUSTER_WAIT_S: Final = 0.6
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Service:
+    """One replica of a service, and why it does not serve; None if it does."""
+
+    role: Role
+    address: str
+    problem: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """The document of `aquifer status`, and the partitions whose tiering fails or is paused."""
+
+    status: Document
+    failing: Sequence[Document]
+    paused: Sequence[Document]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Brokers:
+    """The broker nodes; none if the services are used only by Apache Kafka."""
+
+    loads: Sequence[BrokerLoad]
+    moves: Sequence[MoveInProgress]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wal:
+    """The partitions that keep WAL files, the oldest first, and whether their deletion is suspended."""
+
+    pins: Sequence[Document]
+    is_suspended: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Usage:
+    """Where the records of all topics are, and what that costs. A total is None if no topic's is known."""
+
+    extents: Extents
+    costs: Costs
+    partitions: int
+    remote_bytes: int | None
+    wal_bytes: int | None
+    disk_bytes: int | None
+
+
+class Queries:
+    """An async context manager. No query raises: a failure is the `error` of its reading."""
+
+    def __init__(self, session: Session, prices: Prices) -> None:
+        self._session = session
+        self._prices = prices
+        # Apart, so that browsing many topics does not push out the costly readings.
+        self._of_cluster = Readings()
+        self._of_topics = Readings()
+        self._partitions = 0
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._of_cluster.aclose()
+        await self._of_topics.aclose()
+
+    async def services(self) -> Reading[list[Service]]:
+        """Apart from `health`, so that an outage shows while that waits for its deadlines."""
+        peers = [(role, peer) for role in Role for peer in self._session.replicas(role)]
+        return await self._of_cluster.read(
+            "services", lambda: in_parallel(_service(*each) for each in peers)
+        )
+
+    async def health(self) -> Reading[Health]:
+        return await self._of_cluster.read("health", self._health)
+
+    async def brokers(self) -> Reading[Brokers]:
+        return await self._of_cluster.read("brokers", self._brokers)
+
+    async def wal(self) -> Reading[Wal]:
+        return await self._of_cluster.read("wal", self._wal)
+
+    async def usage(self) -> Reading[Usage]:
+        """Shared by all pages, so that on a large cluster none has to wait for its own."""
+        return await self._of_cluster.read("usage", self._usage)
+
+    async def topics_named(self, name: str) -> Reading[Extents]:
+        """For a topic that is newer than `usage`."""
+        return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
+
+    async def positions(self, topic: Topic) -> Reading[list[Position]]:
+        key = ("positions", topic.topic_id)
+        return await self._read_of_topic(key, lambda: topic_positions(self._metadata, topic))
+
+    async def segments(
+        self, topic: TopicExtents, partition: int
+    ) -> Reading[list[RemoteLogSegmentMetadata]]:
+        key, where = ("segments", topic.topic_id, partition), _where(topic, partition)
+        return await self._read_of_topic(key, lambda: read_segments(self._metadata, where))
+
+    async def history(
+        self, topic: TopicExtents, partition: int, segment_id: str
+    ) -> Reading[list[Document]]:
+        async def read() -> list[Document]:
+            stub = RemoteLogMetadataServiceStub(self._metadata.channel)
+            named = RemoteLogSegmentId(topic_id_partition=_where(topic, partition), id=segment_id)
+            request = GetSegmentHistoryRequest(segment_id=named)
+            answer = await self._metadata.ask(stub.GetSegmentHistory, request)
+            return list(map(documents.segment_event, answer.events))
+
+        return await self._read_of_topic(("history", topic.topic_id, partition, segment_id), read)
+
+    async def why(
+        self, topic: TopicExtents, partition: int, offset: int | None
+    ) -> Reading[list[Document]]:
+        key, where = ("why", topic.topic_id, partition, offset), _where(topic, partition)
+        return await self._read_of_topic(
+            key, lambda: read_explanations(self._session, [where], offset=offset)
+        )
+
+    @property
+    def _metadata(self) -> Peer:
+        return self._session.peer(Role.METADATA)
+
+    async def _read_of_topic(self, key: Hashable, query: Callable[[], Awaitable[T]]) -> Reading[T]:
+        wait_s = _LARGE_CLUSTER_WAIT_S if self._partitions >= _LARGE_CLUSTER else WAIT_S
+        return await self._of_topics.read(key, query, wait_s)
+
+    async def _health(self) -> Health:
+        document = (await status(self._session)).document
+        totals, rows = document["partitions"] or {}, []
+        if totals.get("failing_partitions") or totals.get("paused_partitions"):
+            rows = await read_partitions(self._session, "")
+        return Health(
+            status=document,
+            failing=[each for each in rows if each["last_error_reason"]],
+            paused=[each for each in rows if each["paused"]],
+        )
+
+    async def _brokers(self) -> Brokers:
+        snapshot = await read_snapshot(self._metadata)
+        return Brokers(
+            loads=await read_broker_loads(self._session, snapshot),
+            moves=await read_moves(self._session, snapshot),
+        )
+
+    async def _wal(self) -> Wal:
+        pins = await read_leader_pins(self._session)
+        if (shards := await read_shards(self._session)) is not None and shards.shards:
+            pins += map(pin_document, await read_pins(self._session))
+        return Wal(
+            pins=sorted(pins, key=lambda each: -each["oldest_age_ms"]),
+            is_suspended=(await describe_wal(self._session)).suspended,
+        )
+
+    async def _usage(self) -> Usage:
+        extents = await read_extents(self._session)
+        self._partitions = sum(len(each.partitions) for each in extents.topics)
+        # In a thread, so that pages are served while thousands of topics are priced.
+        return await asyncio.to_thread(_usage, extents, self._prices)
+
+
+def _usage(extents: Extents, prices: Prices) -> Usage:
+    def total(sizes: list[int | None]) -> int | None:
+        known = [each for each in sizes if each is not None]
+        return sum(known) if known or not sizes else None
+
+    return Usage(
+        extents=extents,
+        costs=estimate_costs(extents, prices),
+        partitions=sum(len(each.partitions) for each in extents.topics),
+        remote_bytes=total([each.remote_bytes for each in extents.topics]),
+        wal_bytes=total([each.wal_bytes for each in extents.topics]),
+        disk_bytes=total([each.disk_bytes for each in extents.topics]),
+    )
+
+
+async def _service(role: Role, peer: Peer) -> Service:
+    stub: Any = health_pb2_grpc.HealthStub(peer.channel)
+    try:
+        request = health_pb2.HealthCheckRequest()
+        answer = await call_unary(stub.Check, request, deadline_s=_HEALTH_DEADLINE_S, retry=False)
+        problem = None if answer.status == answer.SERVING else "not serving"
+    except AquiferError as error:
+        problem = cause(error)
+    return Service(role=role, address=peer.address, problem=problem)
+
+
+def _where(topic: TopicExtents, partition: int) -> TopicIdPartition:
+    return TopicIdPartition(topic_id=topic.topic_id, topic=topic.name, partition=partition)

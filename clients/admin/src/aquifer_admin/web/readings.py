@@ -1,0 +1,111 @@
+"""Results of queries, shared by all visitors, so that open pages add little load and a slow service delays none for long."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass, replace
+from typing import Any, Final, Generic, TypeVar
+
+import structlog
+from aquifer_core.errors import AquiferError, InternalError
+from aquifer_rpc.request_context import untraced
+
+logger = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+FRESH_S: Final = 1.0
+"""A result this young is used without asking again."""
+SLOW_S: Final = 0.4
+"""A page does not wait for a query that took longer than this the last time."""
+WAIT_S: Final = 4.0
+"""The longest that a page waits for a query."""
+_REST_FACTOR: Final = 4
+"""A result is also used for this many times its query's duration, which bounds the load on a large cluster."""
+_LONGEST_REST_S: Final = 10.0
+_MOST_KEPT: Final = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reading(Generic[T]):
+    """What a query returned or raised; neither before its first answer.
+
+    Attributes:
+        is_pending: a newer result is on its way.
+    """
+
+    value: T | None = None
+    error: AquiferError | None = None
+    age_ms: int = 0
+    is_pending: bool = False
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether the query has not ended yet."""
+        return self.value is None and self.error is None
+
+
+@dataclass(slots=True, kw_only=True)
+class _Entry:
+    last: Reading[Any] | None = None
+    started_s: float = 0.0
+    ended_s: float = 0.0
+    took_s: float = 0.0
+    running: asyncio.Task[None] | None = None
+
+
+class Readings:
+    """Runs each query once at a time, and keeps the results that were used last."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def aclose(self) -> None:
+        """Cancels the queries that run."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def read(
+        self, key: Hashable, query: Callable[[], Awaitable[T]], wait_s: float = WAIT_S
+    ) -> Reading[T]:
+        """The newest result to be had soon. A query outlives the page that started it."""
+        now = asyncio.get_running_loop().time
+        entry = self._entry(key)
+        rest_s = min(max(FRESH_S, _REST_FACTOR * entry.took_s), _LONGEST_REST_S)
+        if entry.running is None and (entry.last is None or now() - entry.ended_s >= rest_s):
+            entry.started_s = now()
+            entry.running = asyncio.create_task(self._run(entry, query))
+            self._tasks.add(entry.running)
+            entry.running.add_done_callback(self._tasks.discard)
+        if entry.running is not None and entry.took_s <= SLOW_S:
+            await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
+        if entry.last is None:
+            return Reading(is_pending=True)
+        age_ms = round((now() - entry.ended_s) * 1000)
+        return replace(entry.last, age_ms=age_ms, is_pending=entry.running is not None)
+
+    def _entry(self, key: Hashable) -> _Entry:
+        entry = self._entries.setdefault(key, _Entry())
+        self._entries.move_to_end(key)
+        if len(self._entries) > _MOST_KEPT:
+            _, oldest = self._entries.popitem(last=False)
+            if oldest.running is not None:
+                oldest.running.cancel()
+        return entry
+
+    async def _run(self, entry: _Entry, query: Callable[[], Awaitable[Any]]) -> None:
+        try:
+            # An open page would otherwise fill the list of traces with its own.
+            with untraced():
+                entry.last = Reading(value=await query())
+        except AquiferError as error:
+            entry.last = Reading(error=error)
+        except Exception:
+            logger.exception("console_query_failed")
+            entry.last = Reading(error=InternalError("the console failed; see its log"))
+        entry.ended_s = asyncio.get_running_loop().time()
+        # The time of a failure says nothing about the size of the cluster.
+        entry.took_s = 0 if entry.last.error else entry.ended_s - entry.started_s
+        entry.running = None

@@ -1,0 +1,128 @@
+"""Builds the web application and runs it."""
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+from aquifer_core.bounds.console import CONSOLE_REQUEST
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.auth.exposure import is_loopback
+
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.traces.client import TraceQueries
+from aquifer_admin.web import guards, sign_in
+from aquifer_admin.web.pages import overview, topic, traces
+from aquifer_admin.web.queries import Queries
+from aquifer_admin.web.settings import Address, ConsoleSettings
+from aquifer_admin.web.site import SITE, Site
+from aquifer_admin.web.templating import load_templates
+from aquifer_admin.web.visitors import Visitors
+
+logger = structlog.get_logger(__name__)
+
+_STOP_S: Final = 1.0
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+
+
+@asynccontextmanager
+async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[str]:
+    """Serves the console in the block, and yields its URL. No service has to be up.
+
+    Raises:
+        InvalidConfigurationError: the address cannot be listened on, or a credential cannot be read.
+    """
+    # Opened now, so that a bad TLS file fails the start and not each page.
+    metadata, token_file = session.peer(Role.METADATA), session.options.token_file
+    async with AsyncExitStack() as stack:
+        collector = None
+        if settings.collector:
+            collector = await stack.enter_async_context(TraceQueries(settings.collector))
+        site = Site(
+            settings=settings,
+            queries=await stack.enter_async_context(Queries(session, settings.prices)),
+            collector=collector,
+            visitors=None if token_file is None else Visitors(metadata, token_file),
+            templates=load_templates(),
+        )
+        runner = web.AppRunner(
+            _application(site), access_log=None, logger=_server_log(), shutdown_timeout=_STOP_S
+        )
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        listening = await _listen(runner, settings.listen)
+        if site.visitors is None and not is_loopback(listening.host):
+            logger.warning("listening_without_authorization", address=str(listening))
+        # On a large cluster the first visitor would otherwise wait for every query.
+        warming = asyncio.create_task(overview.read(site.queries))
+        stack.callback(warming.cancel)
+        yield _url(listening)
+
+
+@contextmanager
+def stop_signal() -> Iterator[asyncio.Event]:
+    """An event that SIGINT and SIGTERM set."""
+    loop, stopped = asyncio.get_running_loop(), asyncio.Event()
+    for number in _STOP_SIGNALS:
+        loop.add_signal_handler(number, stopped.set)
+    try:
+        yield stopped
+    finally:
+        for number in _STOP_SIGNALS:
+            loop.remove_signal_handler(number)
+
+
+def _application(site: Site) -> web.Application:
+    app = web.Application(
+        middlewares=[guards.check_host, guards.show_errors, sign_in.require_token],
+        client_max_size=CONSOLE_REQUEST.most,
+    )
+    app[SITE] = site
+    app.on_response_prepare.append(guards.add_headers)
+    app.router.add_get("/healthz", _health)
+    app.router.add_static("/static", Path(__file__).with_name("static"))
+    for page in (overview, topic, traces):
+        app.add_routes(page.routes)
+    if site.visitors is not None:
+        app.add_routes(sign_in.routes)
+    return app
+
+
+async def _health(_: web.Request) -> web.Response:
+    return web.Response(text="ok\n")
+
+
+async def _listen(runner: web.AppRunner, address: Address) -> Address:
+    try:
+        await web.TCPSite(runner, address.host, address.port).start()
+    except OSError as error:
+        is_lookup = isinstance(error, socket.gaierror)
+        cause = os.strerror(error.errno) if error.errno and not is_lookup else error.strerror
+        raise InvalidConfigurationError(
+            f"cannot listen on {address}: {cause or error}; choose another address with --listen"
+        ) from error
+    return replace(address, port=runner.addresses[0][1])
+
+
+def _url(address: Address) -> str:
+    if address.ip is not None and address.ip.is_unspecified:
+        address = replace(address, host="127.0.0.1" if address.ip.version == 4 else "::1")
+    return f"http://{address}"
+
+
+def _server_log() -> logging.Logger:
+    """Leaves out malformed requests, whose errors quote headers and so could quote a token."""
+    log = logging.getLogger(f"{__name__}.http")
+    log.filters = [
+        lambda record: not isinstance((record.exc_info or (0, 0))[1], HttpProcessingError)
+    ]
+    return log

@@ -1,0 +1,64 @@
+"""What all pages share, and how one is rendered."""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+import jinja2
+from aiohttp import web
+
+from aquifer_admin.traces.client import TraceQueries
+from aquifer_admin.web.queries import Queries
+from aquifer_admin.web.readings import Reading
+from aquifer_admin.web.settings import ConsoleSettings
+from aquifer_admin.web.visitors import Visitors
+
+_LIVE_REFRESH_S: Final = 5
+_PENDING_REFRESH_S: Final = 2
+_OUTDATED_MS: Final = 15_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Site:
+    """The parts of a running console. `visitors` is None while security is off."""
+
+    settings: ConsoleSettings
+    queries: Queries
+    collector: TraceQueries | None
+    visitors: Visitors | None
+    templates: jinja2.Environment
+
+
+SITE: Final = web.AppKey("site", Site)
+
+
+def render(
+    request: web.Request, template: str, *, status: int = 200, **values: Any
+) -> web.Response:
+    """A page. It reloads itself while a `Reading` among the values is missing or outdated, or with `?live`."""
+    site = request.app[SITE]
+    readings = [each for each in values.values() if isinstance(each, Reading)]
+    age_ms = max((each.age_ms for each in readings), default=None)
+    is_waiting = any(
+        each.is_pending and (each.is_missing or each.age_ms > _OUTDATED_MS) for each in readings
+    )
+    is_live = "live" in request.query
+
+    def changed(**parameters: object) -> str:
+        """A link to this page with other parameters; None removes one."""
+        query = {**request.query, **parameters}
+        kept = {key: str(value) for key, value in query.items() if value is not None}
+        return f"?{request.rel_url.with_query(kept).raw_query_string}"
+
+    text = site.templates.get_template(template).render(
+        section=request.path.split("/")[1],
+        query=request.query,
+        changed=changed,
+        age_ms=age_ms,
+        is_outdated=is_waiting and (age_ms or 0) > _OUTDATED_MS,
+        is_live=is_live,
+        refresh_s=_PENDING_REFRESH_S if is_waiting else _LIVE_REFRESH_S if is_live else None,
+        is_secure=site.visitors is not None,
+        settings=site.settings,
+        **values,
+    )
+    return web.Response(text=text, status=status, content_type="text/html")

@@ -1,0 +1,125 @@
+"""Who may see the pages of a secured cluster: whoever has a viewer's or an operator's token."""
+
+import hashlib
+import hmac
+import secrets
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from aquifer.metadata.v1.access_control_service_pb2 import DescribeAccessControlRequest
+from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
+from aquifer_core.bounds.console import CONSOLE_SIGN_IN_TIME, CONSOLE_SIGN_INS
+from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
+from aquifer_rpc.auth.tokens import TOKEN, shared_token_file
+from aquifer_rpc.client.calls import call_unary, with_token
+from aquifer_rpc.request_context import despite_outdated_database, untraced
+
+from aquifer_admin.connection import Peer
+
+V = TypeVar("V")
+
+_RECHECK_S: Final = 5.0
+"""As often as the services read their identities."""
+_CHECK_DEADLINE_S: Final = 2.0
+_REFUSALS: Final = (ErrorReason.UNAUTHENTICATED, ErrorReason.PERMISSION_DENIED)
+
+
+class Visitors:
+    """Checks tokens, and keeps sign-ins in memory, so that no cookie holds a token."""
+
+    def __init__(
+        self, metadata: Peer, token_file: Path, now_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        """Raises `InvalidConfigurationError` unless the file holds a token."""
+        self._metadata = metadata
+        self._own = shared_token_file(token_file, _RECHECK_S)
+        self._now_s = now_s
+        self._accepted_s: OrderedDict[bytes, float] = OrderedDict()
+        self._sign_ins: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
+        self._is_enforcing = False
+
+    async def accepts(self, token: str) -> bool:
+        """Whether this is the console's own token, or one that the metadata service lets view.
+
+        An outage locks nobody out who was accepted before it.
+
+        Raises:
+            UnavailableError: the token is new, and the metadata service cannot be asked.
+        """
+        if not TOKEN.fullmatch(token):
+            return False
+        if hmac.compare_digest(f"Bearer {token}", self._own.header()[1]):
+            return True
+        key = _digest(token)
+        known_s = self._accepted_s.get(key)
+        if known_s is not None and self._now_s() - known_s < _RECHECK_S:
+            return True
+        try:
+            is_accepted = await self._may_view(token) and await self._checks_tokens()
+        except AquiferError as error:
+            if key not in self._accepted_s:
+                # Without the cause, which names addresses to someone who is not signed in.
+                raise UnavailableError(
+                    "The metadata service does not answer, so this token cannot be checked."
+                    " Until it is back, use the token that the console was started with."
+                ) from error
+            is_accepted = True
+        if is_accepted:
+            _remember(self._accepted_s, key, self._now_s())
+        else:
+            self._accepted_s.pop(key, None)
+        return is_accepted
+
+    def sign_in(self, token: str) -> str:
+        """The value of a cookie that stands for an accepted token."""
+        cookie = secrets.token_urlsafe(32)
+        ends_s = self._now_s() + CONSOLE_SIGN_IN_TIME.most * 3600
+        _remember(self._sign_ins, _digest(cookie), (token, ends_s))
+        return cookie
+
+    def token_of(self, cookie: str) -> str | None:
+        """None unless the cookie is of a current sign-in."""
+        token, ends_s = self._sign_ins.get(_digest(cookie), (None, 0.0))
+        return token if self._now_s() < ends_s else None
+
+    def sign_out(self, cookie: str) -> None:
+        """Idempotent."""
+        with suppress(KeyError):
+            del self._sign_ins[_digest(cookie)]
+
+    async def _checks_tokens(self) -> bool:
+        """A service with TLS and no identities serves every token, so its answer proves nothing."""
+        if not self._is_enforcing:
+            self._is_enforcing = not await self._may_view(secrets.token_hex(32))
+        return self._is_enforcing
+
+    async def _may_view(self, token: str) -> bool:
+        # Exactly viewers and operators may call this.
+        method = AccessControlServiceStub(self._metadata.channel).DescribeAccessControl
+        try:
+            with untraced(), despite_outdated_database():
+                await call_unary(
+                    with_token(method, token),
+                    DescribeAccessControlRequest(),
+                    deadline_s=_CHECK_DEADLINE_S,
+                )
+        except AquiferError as error:
+            if error.reason in _REFUSALS:
+                return False
+            raise
+        return True
+
+
+def _digest(secret: str) -> bytes:
+    return hashlib.sha256(secret.encode(errors="replace")).digest()
+
+
+def _remember(known: OrderedDict[bytes, V], key: bytes, value: V) -> None:
+    known[key] = value
+    known.move_to_end(key)
+    if len(known) > CONSOLE_SIGN_INS.most:
+        known.popitem(last=False)

@@ -1,0 +1,158 @@
+"""The console's pages, against real services."""
+
+import asyncio
+import json
+import signal
+import sys
+
+import aiohttp
+import pytest
+from aquifer_admin.web.settings import TraceViewer
+from aquifer_standalone.ports import hold_port
+from aquifer_standalone.trace_collector import TraceCollector
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.console import SHOWN_MARKUP, TRACE_ID, add_trace, fill, running_console
+from fixtures.storage.linked_storage import linked_services
+
+ROLES = ("metadata", "manager", "storage")
+
+
+@pytest.fixture
+def closed():
+    """An address where nothing listens."""
+    with hold_port() as port:
+        yield f"127.0.0.1:{port.number}"
+
+
+async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster):
+    await fill(coordinated_cluster)
+    async with running_console(coordinated_cluster._endpoints) as visitor:
+        kinds = ("plain untiered", "orders tiered", "clicks diskless", "events coordinated")
+        pages = [await visitor.until("/", "Everything is up", "Broker 2 up", *kinds)]
+        for name, place in {
+            "plain": "on disks",
+            "clicks": "in WAL files",
+            "events": "in WAL files",
+        }.items():
+            pages.append(await visitor.until(f"/topics/{name}", f"Offsets 0 to 29 are {place}"))
+        orders = await visitor.until(
+            "/topics/orders",
+            "are in the bucket",
+            f"{SHOWN_MARKUP} is at offset 12, lag 18",
+            "copy finished",
+            "still local",
+        )
+        assert "<img src=x" not in orders.html
+        oldest = orders.links("segment=")[-1]
+        pages += [orders, await visitor.until(f"/topics/orders{oldest}", "History", "copy started")]
+        for page in pages:
+            assert "Cannot read" not in page.text
+            assert "private-record" not in page.html
+
+        found = await visitor.until("/topics?search=ORD", "orders")
+        assert found.links("/topics/") == ["/topics/orders"]
+        for path, (status, text) in {
+            "/topics/missing": (404, "does not exist"),
+            "/topics/a%00b": (400, "Bad request"),
+            "/topics/orders?id=other": (404, "has this id"),
+            "/topics/orders?partition=1": (404, "the highest is 0"),
+            "/topics/orders?offset=-1": (400, "whole number"),
+            "/topics/orders?segment=x": (400, "Bad request"),
+            "/topics?page=x": (400, "whole number"),
+        }.items():
+            page = await visitor.open(path)
+            assert (page.status, text in page.text) == (status, True), (path, page.text)
+
+        await coordinated_cluster.stop(2)
+        await visitor.until(
+            "/",
+            "Broker 2 is down",
+            "aquifer brokers drain 2",
+            "are under-replicated. Start broker 2",
+        )
+
+
+async def test_apache_kafka_needs_no_manager_and_may_use_a_name_twice(
+    metadata_server, tmp_path, closed
+):
+    address = f"127.0.0.1:{metadata_server.port}"
+    async with linked_services(address, tmp_path) as services, services.storage() as storage:
+        segments = [await services.tier(storage) for _ in range(2)]
+        endpoints = {"metadata": address, "storage": services.admin.storage, "manager": closed}
+        async with running_console(endpoints) as visitor:
+            overview = await visitor.until("/", "Everything is up", "orders Apache Kafka")
+            assert "manager" not in overview.text
+            for each in segments:
+                [link] = overview.links(str(each.topic_id_partition.topic_id))
+                texts = (
+                    "are in the bucket",
+                    str(each.segment_id.id),
+                    "Other topics have this name",
+                )
+                assert "Cannot read" not in (await visitor.until(link, *texts)).text
+
+
+async def test_services_that_are_down_are_named_with_a_remedy(closed):
+    async with running_console(dict.fromkeys(ROLES, closed), collector=closed) as visitor:
+        down = [f"The {role} service at {closed} is down" for role in ROLES]
+        overview = await visitor.until("/", *down, "Start it", "Cannot read the topics")
+        assert "0 B" not in overview.text
+        await visitor.until("/topics/orders", f"metadata at {closed}: unreachable")
+        await visitor.until("/traces", f"trace collector at {closed}: unreachable")
+        assert (await visitor.open("/healthz")).status == 200
+
+
+async def test_every_response_is_guarded(closed):
+    allowed = frozenset({"console.example.com"})
+    async with running_console(dict.fromkeys(ROLES, closed), allowed_hosts=allowed) as visitor:
+        for status, path, options in (
+            (200, "/traces", {"headers": {"Host": "console.example.com"}}),
+            (403, "/traces", {"headers": {"Host": "other.example.com"}}),
+            (200, "/static/console.css", {}),
+            (404, "/static/missing.css", {}),
+            (404, "/missing", {}),
+            (405, "/", {"method": "POST"}),
+        ):
+            page = await visitor.open(path, **options)
+            assert page.status == status, path
+            assert page.headers["Content-Security-Policy"].startswith("default-src 'none';")
+
+
+async def test_traces_are_found_by_topic_and_drawn_to_scale(closed):
+    async with TraceCollector() as collector:
+        await add_trace(collector)
+        endpoints = dict.fromkeys(ROLES, closed)
+        async with running_console(endpoints, collector=collector.endpoint) as visitor:
+            await visitor.until("/traces?topic=other", "No recent trace matches")
+            [link] = (await visitor.open("/traces?topic=orders&failed=on")).links("/traces/")
+            trace = await visitor.until(link, SHOWN_MARKUP, "the store is down")
+            assert '<rect x="50.0%" width="50.0%"' in trace.html
+            assert (await visitor.open(f"/traces/{'0' * 32}")).status == 404
+
+
+async def test_without_the_collector_traces_link_to_the_users_viewer(closed):
+    viewer = TraceViewer(url="https://traces.example.com/trace/{trace_id}")
+    async with running_console(dict.fromkeys(ROLES, closed), trace_viewer=viewer) as visitor:
+        assert (await visitor.open("/traces")).links("https:") == ["https://traces.example.com/"]
+        links = (await visitor.open(f"/traces/{TRACE_ID}")).links("https:")
+        assert links == [f"https://traces.example.com/trace/{TRACE_ID}"]
+
+
+async def test_the_command_prints_its_url_refuses_a_taken_port_and_stops_cleanly(closed):
+    addresses = [f"--{role}={closed}" for role in ROLES]
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "aquifer_admin", "console", "--listen=127.0.0.1:0", "--json"),
+        *addresses,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    try:
+        url = json.loads(await process.stdout.readuntil(b"}"))["url"]
+        async with aiohttp.request("GET", f"{url}/healthz") as response:
+            assert response.ok
+        second = await AdminCommand().run("console", f"--listen={url}", *addresses)
+        assert (second.code, second.err.count("\n")) == (1, 1)
+        assert "Address already in use; choose another address with --listen" in second.err
+    finally:
+        process.send_signal(signal.SIGTERM)
+        await process.communicate()
+    assert process.returncode == 0
