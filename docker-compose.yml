@@ -242,6 +242,28 @@ services:
       <<: *health
       test: [CMD, nc, -z, 127.0.0.1, "9192"]
 
+  # It waits for nothing, because it is most useful while a service is down.
+  console:
+    <<: *process
+    # The admin image under a tag of its own, so that each of the two services can build it.
+    image: aquifer/console:${AQUIFER_VERSION:-dev}
+    build:
+      context: .
+      target: admin
+    command: [console]
+    environment:
+      AQUIFER_ADMIN_METADATA: metadata:7200
+      AQUIFER_ADMIN_MANAGER: manager:7300
+      AQUIFER_ADMIN_STORAGE: storage:7100
+      AQUIFER_ADMIN_LISTEN: 0.0.0.0:7900
+      AQUIFER_ADMIN_ALLOW_HOST: console,${AQUIFER_HOST:-localhost}
+      AQUIFER_ADMIN_TRACE_VIEWER: http://${AQUIFER_HOST:-localhost}:16686/trace/{trace_id}
+    ports:
+      - "${AQUIFER_BIND:-127.0.0.1}:7900:7900"
+    healthcheck:
+      <<: *health
+      test: [CMD, python, -c, "import urllib.request as http; http.urlopen('http://127.0.0.1:7900/healthz')"]
+
   # `docker compose run --rm admin status`
   admin:
     image: aquifer/admin:${AQUIFER_VERSION:-dev}

@@ -98,7 +98,7 @@ coordinator:
   resources:
     requests: {cpu: 500m, memory: 512Mi}
   networkPolicy:
-    # Admit only this release's brokers, and the NetworkPolicy peers in `from`.
+    # Admit only this release's brokers and console, and the NetworkPolicy peers in `from`.
     enabled: false
     from: []
 
@@ -118,6 +118,17 @@ broker:
     storageClass: ""
   # Additional server.properties.
   config: {}
+
+# The read-only web console; see docs/console.md. It runs from the admin image, in one pod.
+console:
+  # auto: unless security.existingSecret is set. For true, that Secret needs viewer.token.
+  enabled: auto
+  # Host names besides those of its Service and localhost, such as that of your Ingress.
+  allowedHosts: []
+  # A link to your trace viewer, such as https://jaeger.example.com/trace/{trace_id}.
+  traceViewer: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
 
 # Stateless brokers take the values of `broker`. One given here replaces it; `config` and `env` are merged.
 statelessBroker:

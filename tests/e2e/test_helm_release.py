@@ -2,13 +2,15 @@
 
 import re
 
+import aiohttp
 import pytest
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.deployment.helm import DOMAIN, LocalKubelet, pods, render, secret_data
 from fixtures.deployment.main_job import aquifer_command, run_coordinated_job, run_main_job, succeed
 from fixtures.deployment.port_map import PortMap
+from fixtures.polling import eventually
 
-PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092}
+PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092, "console": 7900}
 
 
 def client_security(manifests, folder):
@@ -24,6 +26,15 @@ def client_security(manifests, folder):
         "sasl.password": credentials["admin.password"],
         "ssl.ca.location": str(ca),
     }
+
+
+async def check_console(address, token):
+    async def is_healthy():
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        async with aiohttp.request("GET", f"http://{address}/", headers=headers) as response:
+            return "Everything is up" in await response.text()
+
+    await eventually(is_healthy, 60)
 
 
 @pytest.mark.timeout(600)
@@ -79,6 +90,8 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 brokers=sum(pod.container["name"] == "broker" for pod in pods(manifests)),
                 security=security,
             )
+            token = secret_data(manifests, "aquifer-credentials")["viewer.token"] if secure else ""
+            await check_console(address("console"), token)
             for process in running.status():
                 assert not process.restarts, process.name
                 assert not re.findall(

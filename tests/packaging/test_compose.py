@@ -98,10 +98,11 @@ def test_the_service_accepts_its_variables(name: str, monkeypatch: pytest.Monkey
     assert settings.telemetry.otlp_endpoint == "http://otel-collector:4317"
 
 
-def test_the_admin_command_understands_its_variables() -> None:
-    command: Any = typer.main.get_command(app).commands["status"]  # type: ignore[attr-defined]
+@pytest.mark.parametrize(("service", "name"), [("admin", "status"), ("console", "console")])
+def test_the_admin_command_understands_its_variables(service: str, name: str) -> None:
+    command: Any = typer.main.get_command(app).commands[name]  # type: ignore[attr-defined]
     known = {variable for each in command.params for variable in _variables_of(each)}
-    assert known >= set(SERVICES["admin"]["environment"])
+    assert known >= set(SERVICES[service]["environment"])
 
 
 def _variables_of(parameter: Any) -> list[str]:
@@ -204,6 +205,7 @@ def test_every_built_image_is_the_target_of_its_name(name: str) -> None:
     build = SERVICES[name].get("build")
     if build is not None and "dockerfile_inline" not in build:
         target = SERVICES[name]["image"].removeprefix("aquifer/").partition(":")[0]
+        target = {"console": "admin"}.get(target, target)
         assert build == {"context": ".", "target": target}
         assert f" AS {target}\n" in (ROOT / "Dockerfile").read_text()
 

@@ -3,7 +3,10 @@
 import json
 
 import pytest
+import typer
 import yaml
+from aquifer_admin.cli import app
+from aquifer_admin.web.settings import parse_hosts
 from aquifer_broker.config.properties import load_properties
 from aquifer_core import __version__
 from aquifer_rpc.process.environment import refuse_unknown_variables
@@ -20,6 +23,7 @@ from fixtures.deployment.helm import (
 from fixtures.deployment.members import ROOT
 
 BROKERS = {"enabled": True}
+OFF = {"enabled": False}
 ENDPOINT = {"endpoint": "http://minio:9000"}
 
 
@@ -39,13 +43,13 @@ def test_lint():
 def test_the_default_release_has_only_what_apache_kafka_needs():
     images = {pod.container["image"] for pod in pods(render())}
     assert images == {
-        f"example.com/aquifer/{name}:{__version__}" for name in ("storage", "metadata")
+        f"example.com/aquifer/{name}:{__version__}" for name in ("storage", "metadata", "admin")
     }
 
 
 def test_the_default_release_is_secure_and_pods_get_only_their_own_token():
     extra = f"dashboard viewer sha256:{'a' * 64}"
-    manifests = render(broker=BROKERS, security={"identities": [extra]})
+    manifests = render(broker=BROKERS, security={"identities": [extra]}, console=OFF)
     properties = manifests["ConfigMap", "aquifer-broker"]["data"]["server.properties"]
     assert "PLAINTEXT" not in properties
     assert "authorizer.class.name=" in properties
@@ -82,8 +86,29 @@ def test_existing_secrets_replace_the_generated_ones():
     assert "AQUIFER_STORAGE_GRPC__TLS__CLIENT_CA_FILE" in variables(pod)
 
 
+def test_the_console_gets_the_viewers_token_and_no_private_key():
+    console = {"allowedHosts": ["aquifer.example.com"], "traceViewer": "https://t/{trace_id}"}
+    pod = first_pod(render(broker=BROKERS, console=console), "console")
+    assert pod.credentials == {"token": "viewer.token"}
+    [tls] = (each["secret"] for each in pod.spec["volumes"] if each["name"] == "tls")
+    assert [item["key"] for item in tls["items"]] == ["ca.crt"]
+    given = variables(pod)
+    options = typer.main.get_command(app).commands["console"].params
+    assert given.keys() - {"POD_NAME"} <= {each.envvar for each in options}
+    hosts = parse_hosts([given["AQUIFER_ADMIN_ALLOW_HOST"]])
+    assert {"aquifer.example.com", f"aquifer-console.{DOMAIN}"} <= hosts
+    assert given["AQUIFER_ADMIN_TRACE_VIEWER"] == console["traceViewer"]
+    assert given["AQUIFER_ADMIN_MANAGER"].count(",") == 1
+
+
+def test_an_own_secret_may_lack_the_viewers_token_so_the_console_must_be_asked_for():
+    own = {"existingSecret": "a"}
+    assert ("Deployment", "aquifer-console") not in render(security=own)
+    assert ("Deployment", "aquifer-console") in render(security=own, console={"enabled": True})
+
+
 def test_each_workload_has_its_own_budget_and_headless_service():
-    manifests = render(broker=BROKERS)
+    manifests = render(broker=BROKERS, console=OFF)
     everything = pods(manifests, ["Deployment", "StatefulSet", "Job"])
     for name, workload in of_kind(manifests, "Deployment", "StatefulSet").items():
         selector = workload["selector"]["matchLabels"]
@@ -194,6 +219,8 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"brokers": BROKERS}, "brokers"),
         ({"storage": {"replicaCount": 3}}, "replicaCount"),
         ({"storage": {"persistence": {}}}, "persistence"),
+        ({"console": {"replicas": 2}}, "replicas"),
+        ({"console": {"allowedHosts": ["https://a"]}}, "allowedHosts"),
         ({"broker": {"replicas": 0}}, "replicas"),
         ({"broker": {"config": {"node.id": 1}}}, "node.id"),
         ({"broker": {"config": {"log.roll.ms": 2**63 - 1}}}, "log.roll.ms"),

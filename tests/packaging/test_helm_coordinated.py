@@ -60,7 +60,8 @@ def test_only_the_services_that_the_coordinator_calls_know_its_token(both_kinds)
     knowing = {
         pod.container["name"]
         for pod in pods(both_kinds)
-        if " coordinator sha256:" in credentials[pod.credentials["identities"]]
+        if "identities" in pod.credentials
+        and " coordinator sha256:" in credentials[pod.credentials["identities"]]
     }
     assert knowing == {"storage", "metadata"}
 
@@ -68,13 +69,14 @@ def test_only_the_services_that_the_coordinator_calls_know_its_token(both_kinds)
 def test_the_network_policy_admits_brokers_and_the_given_peers(both_kinds):
     policy = both_kinds["NetworkPolicy", "aquifer-coordinator"]["spec"]
     [rule] = policy["ingress"]
-    brokers, given = rule["from"]
+    brokers, console, given = rule["from"]
 
     def selected(selector):
         return {pod.name.split("-")[1] for pod in pods(both_kinds) if pod.is_selected(selector)}
 
     assert selected(policy["podSelector"]) == {"coordinator"}
     assert selected(brokers["podSelector"]) == {"broker", "stateless"}
+    assert selected(console["podSelector"]) == {"console"}
     assert (rule["ports"], given) == ([{"port": 7800}], {"ipBlock": {"cidr": "192.0.2.0/24"}})
 
 

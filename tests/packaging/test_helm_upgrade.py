@@ -17,7 +17,12 @@ def reused(tmp_path_factory):
     """The chart as `--reuse-values` renders it: with the defaults of the installed version."""
     chart = shutil.copytree(CHART, tmp_path_factory.mktemp("reused") / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
-    del values["coordinator"], values["statelessBroker"], values["broker"]["stateless"]
+    del (
+        values["console"],
+        values["coordinator"],
+        values["statelessBroker"],
+        values["broker"]["stateless"],
+    )
     (chart / "values.yaml").write_text(yaml.safe_dump(values))
     return chart
 
@@ -37,7 +42,7 @@ def test_reused_values_start_no_coordinator(release):
 
 
 def test_what_is_enabled_on_reused_values_has_the_defaults(reused):
-    values = {"broker": BROKERS, "statelessBroker": {"enabled": True}}
+    values = {"broker": BROKERS, "statelessBroker": {"enabled": True}, "console": {"enabled": True}}
     upgraded = render(chart=reused, coordinator={"enabled": True}, **values)
     kinds = ("Deployment", "StatefulSet", "PodDisruptionBudget", "Service")
     fresh = render(**values)

@@ -11,6 +11,12 @@ storage metadata
 {{- end }}
 {{- end }}
 
+{{/* Not empty if the console is deployed. It serves no gRPC, so it is not among the components. Takes $. */}}
+{{- define "aquifer.hasConsole" -}}
+{{- $enabled := (.Values.console).enabled | toString -}}
+{{ if or (eq $enabled "true") (and (eq $enabled "auto") (not .Values.security.existingSecret)) }}true{{ end }}
+{{- end }}
+
 {{/* Not empty if the component is deployed. This and the following take (list $ COMPONENT). */}}
 {{- define "aquifer.deployed" -}}
 {{ if include "aquifer.components" (first .) | splitList " " | has (last .) }}true{{ end }}
@@ -31,6 +37,8 @@ defaults of the sections that an earlier chart lacks are repeated here.
 {{- if eq (last .) "coordinator" -}}
 {{- $resources := dict "requests" (dict "cpu" "500m" "memory" "512Mi") -}}
 {{- $layers = prepend $layers (dict "replicas" 2 "maxUnavailable" 1 "terminationGracePeriodSeconds" 60 "resources" $resources) -}}
+{{- else if eq (last .) "console" -}}
+{{- $layers = prepend $layers (dict "resources" (dict "requests" (dict "cpu" "100m" "memory" "256Mi"))) -}}
 {{- else if eq (last .) "stateless" -}}
 {{- $layers = list $values.broker (dict "minReadySeconds" 10 "scratch" dict) $values.statelessBroker -}}
 {{- end -}}

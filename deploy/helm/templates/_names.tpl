@@ -37,7 +37,7 @@ labels:
 {{- end }}
 
 {{- define "aquifer.port" -}}
-{{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "coordinator" 7800 "broker" 7400 "bootstrap" 9092) (include "aquifer.program" .) }}
+{{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "coordinator" 7800 "broker" 7400 "bootstrap" 9092 "console" 7900) (include "aquifer.program" .) }}
 {{- end }}
 
 {{- define "aquifer.host" -}}

@@ -95,12 +95,43 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}
 
-{{- define "aquifer.brokerDefaults" -}}
+{{- define "aquifer.settings.console" -}}
+{{- $console := list . "console" -}}
+{{- $name := include "aquifer.name" $console -}}
+{{- $qualified := printf "%s.%s" $name .Release.Namespace -}}
+{{- $hosts := list $name $qualified (print $qualified ".svc") (include "aquifer.host" $console) -}}
+LISTEN: 0.0.0.0:{{ include "aquifer.port" $console }}
+ALLOW_HOST: {{ concat $hosts (.Values.console.allowedHosts | default list) | join "," | quote }}
+STORAGE: {{ include "aquifer.address" (list . "storage") }}
+METADATA: {{ include "aquifer.address" (list . "metadata") }}
+{{- if .Values.broker.enabled }}
+MANAGER: {{ include "aquifer.managers" . }}
+{{- end }}
+{{- with .Values.console.traceViewer }}
+TRACE_VIEWER: {{ quote . }}
+{{- end }}
+{{- if .Values.security.enabled }}
+TOKEN_FILE: /etc/aquifer/credentials/token
+TLS_CA: /etc/aquifer/tls/ca.crt
+TLS_SERVER_NAME: {{ quote .Values.tls.serverName }}
+{{- end }}
+{{- if .Values.tls.clientAuth }}
+TLS_CERTIFICATE: /etc/aquifer/tls/tls.crt
+TLS_KEY: /etc/aquifer/tls/tls.key
+{{- end }}
+{{- end }}
+
+{{/* The address of every manager, separated by commas. Takes $. */}}
+{{- define "aquifer.managers" -}}
 {{- $manager := list . "manager" -}}
 {{- $managers := list -}}
 {{- range until (int .Values.manager.replicas) -}}
 {{- $managers = append $managers (printf "%s-%d.%s" (include "aquifer.name" $manager) . (include "aquifer.address" $manager)) -}}
 {{- end -}}
+{{ join "," $managers }}
+{{- end }}
+
+{{- define "aquifer.brokerDefaults" -}}
 {{- $replicas := min 3 .Values.broker.replicas -}}
 listeners: CLIENT://:9092,REPLICATION://:9091
 {{- if .Values.security.enabled }}
@@ -129,7 +160,7 @@ remote.log.storage.endpoints: {{ include "aquifer.address" (list . "storage") }}
 remote.log.metadata.manager.class.name: aquifer_client.GrpcRemoteLogMetadataManager
 remote.log.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
 aquifer.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
-aquifer.manager.endpoints: {{ join "," $managers }}
+aquifer.manager.endpoints: {{ include "aquifer.managers" . }}
 aquifer.broker.log.service.listener: 0.0.0.0:7400
 aquifer.log.format: json
 {{- with .Values.otlpEndpoint }}

@@ -15,5 +15,9 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "aquifer.selector" (list . "broker") | nindent 14 }}
+        {{- if include "aquifer.hasConsole" . }}
+        - podSelector:
+            matchLabels: {{- include "aquifer.selector" (list . "console") | nindent 14 }}
+        {{- end }}
         {{- with $policy.from }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}
