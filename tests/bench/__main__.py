@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -26,6 +26,7 @@ from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench.authorization import measure as measure_authorization
 from bench.compaction import measure as measure_compaction
+from bench.console import measure as measure_console
 from bench.coordinator import measure as measure_coordinator
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
@@ -51,6 +52,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
     "authorization": {"": measure_authorization},
     "compaction": {"": measure_compaction},
+    "console": {"": measure_console},
     "storage": {"": measure_storage},
     "metadata": {"": measure_metadata},
     "metadata_topic": {"": measure_metadata_topic},
@@ -72,6 +74,7 @@ TOGETHER = {"far": far.measure, "everyday": everyday.measure}
 """Areas whose chosen parts are measured in one call."""
 LONG = frozenset(
     {
+        "console",
         "coordinator",
         "everyday",
         "metadata_topic",

@@ -11,6 +11,7 @@ from aquifer_core.errors import AquiferError
 from aquifer_admin.commands import (
     access,
     brokers,
+    console,
     consume,
     cost,
     groups,
@@ -49,6 +50,7 @@ status.add_to(app)
 produce.add_to(app)
 consume.add_to(app)
 rebalance.add_to(app)
+console.add_to(app)
 scrub.add_to(app)
 why.add_to(app)
 cost.add_to(app)

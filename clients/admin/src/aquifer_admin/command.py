@@ -89,6 +89,19 @@ _SHARED: dict[str, tuple[Any, Any]] = {
         None,
     ),
     "tls_key": (_file("--tls-key", "AQUIFER_ADMIN_TLS_KEY", "Private key for mTLS."), None),
+    "tls_server_name": (
+        Annotated[
+            str | None,
+            typer.Option(
+                "--tls-server-name",
+                envvar="AQUIFER_ADMIN_TLS_SERVER_NAME",
+                metavar="NAME",
+                help="Name to expect in the services' certificates, in place of their hosts.",
+                rich_help_panel=_PANEL,
+            ),
+        ],
+        None,
+    ),
     "token_file": (
         _file("--token-file", "AQUIFER_ADMIN_TOKEN_FILE", "File with a bearer token; needs TLS."),
         None,
@@ -150,10 +163,12 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
     files = {"ca_file": given["tls_ca"], "certificate_file": certificate, "key_file": key}
     if given["token_file"] and not any(files.values()):
         raise typer.BadParameter("--token-file needs --tls-ca: a token is never sent in plaintext")
+    if (name := given["tls_server_name"] or None) and not any(files.values()):
+        raise typer.BadParameter("--tls-server-name needs --tls-ca")
     return ConnectionOptions(
         **{role.value: _parse_addresses(role, given[role.value]) for role in _DEFAULTS},
         timeout_s=given["timeout_s"],
-        tls=TlsClientSettings(**files) if any(files.values()) else None,
+        tls=TlsClientSettings(**files, server_name=name) if any(files.values()) else None,
         token_file=given["token_file"],
     )
 
