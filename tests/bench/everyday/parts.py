@@ -1,7 +1,7 @@
 """Unchanged applications on Apache Kafka, classic topics and both kinds of diskless topics.
 
-A part is a side, a load, or SIDE_LOAD. Each round gives every chosen pair a new cluster, and a ratio compares
-trials of one round. AQUIFER_BENCH_ROUNDS sets the rounds; AQUIFER_BENCH_SCALE below 1 shortens warm-up and measurement.
+A part is a side, a load, or SIDE_LOAD. Every chosen pair gets a new cluster, whose rounds follow one warm-up.
+AQUIFER_BENCH_ROUNDS sets the rounds; AQUIFER_BENCH_SCALE below 1 shortens warm-up and measurement.
 """
 
 from collections import defaultdict
@@ -29,13 +29,13 @@ async def measure(parts):
     except KafkaUnavailableError as error:
         console.print(f"everyday is left out: {error}")
         return
-    for number, found in enumerate(rounds):
-        for side, load in reversed(pairs) if number % 2 else pairs:
-            trial = await measure_trial(installation, side, LOADS[load])
-            shown = ", ".join(f"{name} {value:.2f}" for name, value in trial.items())
-            console.out(f"round {number + 1}, {side}_{load}: {shown}", highlight=False)
-            found.update({f"{side}_{load}_{name}": value for name, value in trial.items()})
-            yield figures(rounds)
+    for side, load in pairs:
+        trial = await measure_trial(installation, side, LOADS[load], len(rounds))
+        for found, measured in zip(rounds, trial, strict=True):
+            shown = ", ".join(f"{name} {value:.2f}" for name, value in measured.items())
+            console.out(f"{side}_{load}: {shown}", highlight=False)
+            found.update({f"{side}_{load}_{name}": value for name, value in measured.items()})
+        yield figures(rounds)
 
 
 def figures(rounds):

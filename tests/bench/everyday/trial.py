@@ -50,8 +50,8 @@ _PROGRAM = Path(__file__).with_name("DefaultClients.java")
 _JVM = ("-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 
 
-async def measure_trial(installation, side, load):
-    """Throughput, latencies, errors, cores by role, and for a diskless side its uploads."""
+async def measure_trial(installation, side, load, rounds):
+    """For each round: throughput, latencies, errors, cores by role, and for a diskless side its uploads."""
     async with _cluster(installation, side) as (cluster, supervisor):
         config = {"min.insync.replicas": "2", **_DISKLESS.get(side, {})}
         await asyncio.to_thread(
@@ -61,22 +61,26 @@ async def measure_trial(installation, side, load):
         await asyncio.to_thread(wait_until_idle)
 
         def totals():
-            puts = cluster.traffic()["PUT"] if side in _DISKLESS else 0
+            puts = cluster.traffic()["PUT"] if side in _DISKLESS else None
             return time.monotonic(), _cpu_s_by_role(supervisor), puts
 
         client_id = zone_client(0)["client.id"] if side in _DISKLESS else "client"
         async with _clients(installation, cluster.bootstrap, client_id, load) as report:
             await asyncio.sleep(scaled(_KAFKA_WARM_UP_S if side == "kafka" else _WARM_UP_S))
             await report()
-            started_s, cpu_before, puts_before = totals()
-            await asyncio.sleep(scaled(_MEASURED_S))
-            figures = await report()
-            ended_s, cpu_after, puts_after = totals()
+            return [await _measure_round(report, totals) for _ in range(rounds)]
+
+
+async def _measure_round(report, totals):
+    started_s, cpu_before, puts_before = totals()
+    await asyncio.sleep(scaled(_MEASURED_S))
+    figures = await report()
+    ended_s, cpu_after, puts_after = totals()
     seconds = ended_s - started_s
     cores = {role: (used - cpu_before[role]) / seconds for role, used in cpu_after.items()}
     figures |= {f"cores_{role}": value for role, value in cores.items()}
     figures["cores"] = sum(value for role, value in cores.items() if role != "s3")
-    if side in _DISKLESS:
+    if puts_after is not None:
         figures["puts_per_s"] = (puts_after - puts_before) / seconds
         if figures["mb_s"]:
             figures["puts_per_gib"] = figures["puts_per_s"] / (figures["mb_s"] * 1e6 / 2**30)
