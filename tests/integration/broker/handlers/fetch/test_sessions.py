@@ -8,6 +8,7 @@ import pytest
 from aquifer_broker.handlers.fetch import session_cache
 from aquifer_broker.handlers.fetch.read import FetchPass
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.errors import RemoteStorageUnavailableError
 from fixtures.apache_kafka.differential import Probe
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.logs import ManualClock, client_batch
@@ -117,6 +118,32 @@ async def test_partitions_take_turns_at_a_limited_response(probe, consumer):
     assert await consumer.fetch({0: 1}, max_bytes=1) == {2: (1, [0])}
     assert await consumer.fetch({2: 1}, max_bytes=1) == {3: (1, [0])}
     assert await consumer.fetch({3: 1}, max_bytes=1) == {0: (2, [1])}
+
+
+async def test_a_failing_remote_read_does_not_starve_other_partitions(tmp_path, monkeypatch):
+    async def fail(_request):
+        raise RemoteStorageUnavailableError("the store is down")
+
+    async with DisklessBrokers(tmp_path) as cluster:
+        await cluster.open(1)
+        node = cluster.nodes[1]
+        probe = Probe(node.port("PLAINTEXT"), "t")
+        await probe.topic(partitions=2, configs={"remote.storage.enable": "true"})
+        await write(probe, 0, 1)
+        node.services.partitions.get("t", 0).log.serve_remotely_below(1)
+        monkeypatch.setattr(node.services.remote, "read", fail)
+        async with KafkaWire(probe.port) as wire:
+            consumer, failed = SessionConsumer(wire), {0: "kafka_storage_error"}
+            assert await consumer.fetch({0: 0, 1: 0}, max_bytes=1) == {**failed, 1: (1, [])}
+            assert await consumer.fetch(max_bytes=1) == failed
+            assert (await consumer.fetch(max_bytes=1))[1] == (1, [0])
+
+
+async def test_a_partition_named_twice_does_not_keep_another_in_the_response(consumer):
+    consumer.epoch = -1
+    await consumer.fetch({0: 0, 1: 0})
+    twice = [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1}] * 2
+    assert await consumer.fetch(topics=[{"topic": "t", "partitions": twice}]) == {0: (0, [])}
 
 
 async def test_errors_are_repeated_until_they_end(probe, consumer):

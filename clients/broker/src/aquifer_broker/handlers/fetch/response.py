@@ -71,7 +71,8 @@ def _answer(session: FetchSession, entry: SessionEntry) -> PartitionResponse:
     answer, entry.sent = _partition(read), watermarks_of(read)
     if read.is_idle and not session.id:
         entry.answer = answer
-    elif read.records and not session.is_full:
+    elif (read.records or read.remote is not None) and not session.is_full:
+        # A remote read takes its share of the response even if it fails.
         session.move_to_end(entry)
     return answer
 

@@ -139,7 +139,7 @@ class FetchSession:
                 await call.pace.pause()
         if not is_full:
             await self._forget(call)
-        elif self.size > named:
+        else:
             unnamed = [each for each in self.entries() if each.rank < first_rank]
             await call.pace.map(self._remove, unnamed)
 
