@@ -139,14 +139,14 @@ final class Transfer implements AutoCloseable {
         if (position == piece.end()) {
             before.addLast(ahead.removeFirst());
         }
-        while (!before.isEmpty() && before.getFirst().end() <= position - keptBytes) {
-            before.removeFirst();
-        }
+        dropPassedPieces();
         return count;
     }
 
     /** Drops the part of the oldest piece that no reader will go back to, which can be half of what it holds. */
     void trim() {
+        // A reader may have skipped forward and read nothing.
+        dropPassedPieces();
         if (!before.isEmpty() && before.getFirst().position() < position - keptBytes) {
             before.addFirst(before.removeFirst().from(position - keptBytes));
         }
@@ -177,6 +177,12 @@ final class Transfer implements AutoCloseable {
         stream.close();
         before.clear();
         ahead.clear();
+    }
+
+    private void dropPassedPieces() {
+        while (!before.isEmpty() && before.getFirst().end() <= position - keptBytes) {
+            before.removeFirst();
+        }
     }
 
     private int take(Piece piece) {
