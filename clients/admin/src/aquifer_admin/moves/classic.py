@@ -1,7 +1,7 @@
 """Chooses the replicas and preferred leaders of classic partitions."""
 
-from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 
 from aquifer_admin.moves.draft import Draft
 from aquifer_admin.moves.shares import Shares
@@ -52,6 +52,9 @@ class _Replicas(Shares):
         super().__init__(usable)
         self._racks = racks
         self._usable = usable
+        self._in_rack: defaultdict[str, list[int]] = defaultdict(list)
+        for each in usable:
+            self._in_rack[racks[each]].append(each)
 
     def resize(self, draft: Draft) -> None:
         while len(draft.replicas) > draft.factor:
@@ -75,11 +78,16 @@ class _Replicas(Shares):
     def allows(self, draft: Draft, giver: int, taker: int) -> bool:
         if taker in draft.replicas or not (draft.is_balanced or self.is_free(draft, giver, taker)):
             return False
-        source, target = self._racks[giver], self._racks[taker]
-        if source == target:
-            return True
-        per_rack = self._per_rack(draft)
-        return per_rack[source] > per_rack[target]
+        return self._keeps_spread(draft, self._racks[giver], self._racks[taker])
+
+    def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
+        source, held = self._racks[giver], list(drafts)
+        return {
+            broker_id
+            for target, brokers in self._in_rack.items()
+            if any(self._keeps_spread(each, source, target) for each in held)
+            for broker_id in brokers
+        }
 
     def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
         return giver not in draft.before or taker in draft.info.isr
@@ -90,6 +98,12 @@ class _Replicas(Shares):
     def tolerated_gap(self, draft: Draft) -> int:
         """New topics can be this uneven, and evening them out would copy much of a healthy cluster."""
         return draft.factor if draft.is_balanced else 1
+
+    def _keeps_spread(self, draft: Draft, source: str, target: str) -> bool:
+        if source == target:
+            return True
+        racks = [self._racks[each] for each in draft.replicas]
+        return racks.count(source) > racks.count(target)
 
     def _per_rack(self, draft: Draft) -> Counter[str]:
         return Counter(self._racks[each] for each in draft.replicas)
@@ -120,6 +134,9 @@ class _Leaders(Shares):
         return taker in draft.replicas and (
             draft.is_balanced or draft.before[0] not in draft.replicas
         )
+
+    def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
+        return {broker_id for each in drafts for broker_id in each.replicas}
 
     def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
         return tuple(draft.replicas) != draft.before

@@ -1,9 +1,10 @@
 """Evens out what brokers have of something, such as replicas or leaderships."""
 
 import heapq
+import itertools
 from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container, Iterable
 from functools import cache
 from typing import TypeAlias
 
@@ -20,7 +21,7 @@ class Shares(ABC):
 
     def __init__(self, brokers: Collection[int]) -> None:
         """Only `brokers` give or take."""
-        self._brokers = sorted(brokers)
+        self._brokers = frozenset(brokers)
         self._total: Counter[int] = Counter()
         self._in_topic: defaultdict[str, Counter[int]] = defaultdict(Counter)
         self._open: defaultdict[int, dict[str, dict[Draft, None]]] = defaultdict(dict)
@@ -38,6 +39,10 @@ class Shares(ABC):
     @abstractmethod
     def hand_over(self, draft: Draft, giver: int, taker: int) -> None:
         """Changes the draft."""
+
+    def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
+        """At least the takers that `allows` accepts for one of the drafts. Naming fewer others saves time."""
+        return self._brokers
 
     def tolerated_gap(self, draft: Draft) -> int:
         """The difference between two shares of a topic that is no reason for a change."""
@@ -99,8 +104,12 @@ class Shares(ABC):
         """Prefers free changes. It never returns to a draft that it has ruled out for a pair of brokers."""
         untried: dict[tuple[int, int], list[Draft]] = {}
 
+        @cache
+        def takers(giver: int) -> Container[int]:
+            return self.candidates(self._open[giver][topic], giver)
+
         def pick(giver: int, taker: int) -> Draft | None:
-            if not (held := self._open[giver].get(topic)):
+            if not (held := self._open[giver].get(topic)) or taker not in takers(giver):
                 return None
             if (giver, taker) not in untried:
                 untried[giver, taker] = sorted(held, key=lambda d: self.is_free(d, giver, taker))
@@ -122,8 +131,13 @@ class Shares(ABC):
             return None if draft is None else (not self.is_free(draft, giver, taker), -lead, topic)
 
         @cache
+        def takers(giver: int) -> Container[int]:
+            return self.candidates(itertools.chain(*self._open[giver].values()), giver)
+
+        @cache
         def ranking(giver: int, taker: int) -> list[tuple[bool, int, str]]:
-            return sorted(filter(None, (rank(each, giver, taker) for each in self._open[giver])))
+            topics = self._open[giver] if taker in takers(giver) else ()
+            return sorted(filter(None, (rank(each, giver, taker) for each in topics)))
 
         def pick(giver: int, taker: int) -> Draft | None:
             heap = ranking(giver, taker)
