@@ -7,7 +7,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
-from aquifer_core.errors import UnavailableError
+from aquifer_core.errors import DeadlineExceededError, UnavailableError
 
 from aquifer_admin.cluster import read_snapshot
 from aquifer_admin.connection import Peer, Role, Session
@@ -67,14 +67,14 @@ async def await_moves(
     """Waits until the moves have ended, or all that are left have been blocked for a while; returns those.
 
     Raises:
-        UnavailableError: the metadata service has been away for as long.
+        UnavailableError, DeadlineExceededError: the metadata service has been away for as long.
     """
     now_s = asyncio.get_running_loop().time
     hopeful_s = now_s()
     while True:
         try:
             snapshot = await read_snapshot(session.peer(Role.METADATA))
-        except UnavailableError:
+        except (UnavailableError, DeadlineExceededError):
             if now_s() - hopeful_s > _PATIENCE_S:
                 raise
         else:
