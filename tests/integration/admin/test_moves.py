@@ -3,11 +3,13 @@
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_admin.cluster import read_snapshot
 from aquifer_admin.commands.brokers import drain
 from aquifer_admin.connection import ConnectionOptions, Session
 from aquifer_admin.moves import execution
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE
+from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from fixtures.clients.kafka_clients import consume, in_thread, produce
@@ -150,3 +152,58 @@ async def test_requests_that_cannot_be_met_are_refused(service):
     assert "does not exist" in await refusal(admin, "rebalance", "--topic=nope")
     for wrong in ("--replication-factor=2", "--throttle=0", "--throttle=fast"):
         assert (await admin.run("rebalance", wrong)).code == 2
+
+
+@pytest.fixture
+async def zones(metadata_server):
+    """Brokers 1 and 2, in racks a and b, have remote storage. Broker 3, in rack a, has none."""
+    address = f"127.0.0.1:{metadata_server.port}"
+    async with connect(address) as channel:
+        stub = ClusterMetadataServiceStub(channel)
+        for each, rack in ((1, "a"), (2, "b")):
+            await register(stub, each, rack=rack, broker_log_address=address)
+        await register(stub, 3, rack="a")
+        yield AdminCommand(metadata=address), stub
+
+
+async def test_a_broker_without_remote_storage_gets_no_tiered_partition(zones):
+    admin, stub = zones
+    await create(
+        stub,
+        "t",
+        assignments=[pb.ReplicaAssignment(replicas=[1, 2])],
+        configs={"remote.storage.enable": "true"},
+    )
+    assert "brokers [3] cannot read" in await refusal(admin, "brokers", "drain", "1", "--apply")
+    listed = (await admin.json("brokers", "list"))["brokers"]
+    assert {each["broker_id"]: (each["state"], each["replicas"]) for each in listed} == {
+        1: ("up", 1),
+        2: ("up", 1),
+        3: ("up", 0),
+    }
+
+
+async def test_a_plan_warns_if_a_partition_loses_a_rack(zones):
+    admin, stub = zones
+    await create(stub, "t", assignments=[pb.ReplicaAssignment(replicas=[1, 2])])
+    for drained, expected in (("1", []), ("2", ["t-0"])):
+        warnings = (await admin.json("brokers", "drain", drained))["warnings"]
+        assert [each.split()[0] for each in warnings if "fewer racks" in each] == expected
+
+
+async def test_waiting_outlasts_a_metadata_service_that_hangs(service, monkeypatch):
+    admin, _, _ = service
+    failures = [DeadlineExceededError("no answer"), UnavailableError("restarting")]
+
+    async def after_failures(peer):
+        if failures:
+            raise failures.pop()
+        return await read_snapshot(peer)
+
+    monkeypatch.setattr(execution, "read_snapshot", after_failures)
+    monkeypatch.setattr(execution, "_POLL_S", 0)
+    options = ConnectionOptions(metadata=(admin.metadata,), manager=(), storage=(), timeout_s=60)
+    seen = []
+    async with Session(options) as session:
+        assert await execution.await_moves(session, (), seen.append) == []
+    assert (failures, seen) == ([], [[]])

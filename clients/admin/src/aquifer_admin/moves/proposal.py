@@ -14,11 +14,13 @@ from aquifer_core.cluster_metadata.topology import (
     TopicPartition,
 )
 from aquifer_core.config.definitions import LONG_MAX
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
+from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
 
 from aquifer_admin.connection import Session
 from aquifer_admin.documents import Document
+from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
 from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
 from aquifer_admin.moves.progress import throttle_of
@@ -63,6 +65,7 @@ async def propose(
     brokers = [each for each in map(broker_from_pb, snapshot.brokers) if not each.is_stateless]
     topics = list(map(topic_from_pb, snapshot.topics))
     plan = plan_moves(brokers, topics, goal)
+    _check_remote_storage(brokers, topics, plan)
     partitions = _with_replicas(topics)
     targets = {
         name: info.target_replicas
@@ -86,6 +89,19 @@ async def propose(
         throttle=throttle,
         warnings=list(_warnings(brokers, goal, plan, is_throttled=throttle != LONG_MAX)),
     )
+
+
+def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
+    """It is off by default, and a leader without it could not serve the records in the bucket."""
+    able = {each.broker_id for each in brokers if each.broker_log_address}
+    tiered = {each.name for each in topics if is_true(each.configs, REMOTE_STORAGE_ENABLE)}
+    for move in plan.moves:
+        unable = sorted(set(move.copies) - able)
+        if unable and move.topic in tiered and not able.isdisjoint(move.info.replicas):
+            raise InvalidRequestError(
+                f"topic {move.topic!r} has records in the bucket, which brokers {unable} cannot"
+                " read; restart them with remote.log.storage.enable=true, or drain them"
+            )
 
 
 def _with_replicas(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInfo]:
@@ -147,9 +163,26 @@ def _warnings(
     rackless = [each.broker_id for each in staying if not each.rack]
     if 0 < len(rackless) < len(staying):
         yield f"brokers {rackless} have no broker.rack, and count as one more rack."
+    if narrowed := _in_fewer_racks(brokers, plan):
+        yield f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a broker to each rack that loses its last one."
     unable = {each.broker_id for each in brokers if THROTTLE_FEATURE not in each.features}
     if is_throttled and any(unable.intersection((m.info.leader, *m.copies)) for m in plan.moves):
         yield f"brokers {sorted(unable)} are of an older release. Copies between them are not throttled."
     for topic, least in goal.min_insync_replicas.items():
         if goal.replication_factor == least > 1:
             yield f"with min.insync.replicas={least}, {topic} refuses acks=all while any of its brokers is down."
+
+
+def _in_fewer_racks(brokers: list[BrokerInfo], plan: Plan) -> list[TopicPartition]:
+    """A lower replication factor alone does not count."""
+    racks = {each.broker_id: each.rack for each in brokers}
+
+    def spread(replicas: tuple[int, ...]) -> int:
+        return len({racks.get(each, "") for each in replicas})
+
+    return [
+        each.name
+        for each in plan.moves
+        if spread(each.target)
+        < min(len(each.target), spread(each.info.original_replicas or each.info.replicas))
+    ]
