@@ -44,17 +44,17 @@ def folders(tmp_path):
 
 def test_a_retired_broker_stays_away_and_an_added_one_returns(folders):
     first, second = folders
-    assert "http://127.0.0.1:10900" in first.do("up", "--brokers=1", "--port-offset=3000")
+    assert "http://127.0.0.1:11900" in first.do("up", "--brokers=1", "--port-offset=4000")
     with urllib.request.urlopen(first.state["console"], timeout=60) as page:
         assert page.status == 200
-    assert "--port-offset" in second.run("up", "--brokers=1", "--port-offset=3000").stderr
-    printed = second.do("up", "--brokers=1", "--port-offset=6000", "--no-console")
-    assert "export AQUIFER_ADMIN_METADATA=127.0.0.1:13200" in printed
+    assert "--port-offset" in second.run("up", "--brokers=1", "--port-offset=4000").stderr
+    printed = second.do("up", "--brokers=1", "--port-offset=7000", "--no-console")
+    assert "export AQUIFER_ADMIN_METADATA=127.0.0.1:14200" in printed
     second.do("down")
 
     first.aquifer("topics", "create", "t")
     produce(first.state["bootstrap_servers"], "t", [b"kept"])
-    assert "127.0.0.1:12093" in first.do("add-broker", "--rack=b")
+    assert "127.0.0.1:13093" in first.do("add-broker", "--rack=b")
     first.do("stop-broker", "2")
     first.do("start-broker", "2")
     assert "the brokers are [1, 2]" in first.run("stop-broker", "3").stderr
