@@ -32,6 +32,11 @@ def test_wide_text_without_a_mark(encoding):
     assert values("\r\n".join(LINES).encode(encoding)) == [each.encode() for each in LINES]
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_wide_text_without_a_mark_can_be_named_without_its_byte_order(encoding):
+    assert values("上海\n".encode(encoding), encoding=encoding[:6]) == ["上海".encode()]
+
+
 def test_a_named_encoding_is_converted_unless_a_mark_names_another():
     for data in ("5 €\n".encode("cp1252"), "5 €\n".encode("utf-16"), "5 €\n".encode("utf-8-sig")):
         assert values(data, encoding="cp1252") == ["5 €".encode()]
@@ -55,6 +60,7 @@ def test_keys_and_tombstones():
         (4, b"b", None),
         (5, b"c", b"x:y"),
     ]
+    assert parse(b"  \n \t\n", key_separator=b"\t") == [(2, b" ", b"")]
     assert parse(b"\n", key=b"k") == [(1, b"k", b"")]
     assert parse(b"") == []
 

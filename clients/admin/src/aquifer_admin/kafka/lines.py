@@ -36,7 +36,7 @@ class LineParser:
         most_bytes: of a key and value together.
 
     Attributes:
-        skipped: empty lines that were left out because they have no key.
+        skipped: blank lines that were left out because they have no key.
     """
 
     def __init__(self, layout: LineFormat, most_bytes: int) -> None:
@@ -84,10 +84,10 @@ class LineParser:
         if self._text:
             _check_text(number, line)
         if separator:
-            if not line:
+            key, found, value = line.partition(separator)
+            if not found and not line.strip():
                 self.skipped += 1
                 return None
-            key, found, value = line.partition(separator)
             if not found:
                 raise ValueError(
                     f"line {number} has no key separator {separator.decode()!r}; add a key, or change --key-separator"

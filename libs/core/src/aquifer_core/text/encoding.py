@@ -75,6 +75,9 @@ class Utf8Stream:
                     raise ValueError(
                         f"line 1 looks like UTF-8, and the rest like {_name(self._encoding)}; {_REMEDY}"
                     )
+            elif self._encoding in ("utf-16", "utf-32"):
+                # Python's decoders refuse data without a mark.
+                self._encoding = _with_byte_order(self._encoding, data[:_SAMPLE_BYTES])
         if self._encoding not in (None, "utf-8"):
             self._decoder = codecs.getincrementaldecoder(self._encoding)()
         return data
@@ -105,6 +108,16 @@ def _guess(sample: bytes) -> str | None:
         if "\0" not in text and (2 * plain >= len(text) or (lines and not narrow.isprintable())):
             scores[encoding] = (lines, plain)
     return max(scores, key=scores.__getitem__, default=None)
+
+
+def _with_byte_order(encoding: str, sample: bytes) -> str:
+    """The order in which the sample has more lines, then more ASCII; little-endian if they are equal."""
+
+    def score(ordered: str) -> tuple[int, int]:
+        text = sample.decode(ordered, errors="replace")
+        return text.count("\n"), len(text.encode("ascii", errors="ignore"))
+
+    return max(f"{encoding}-le", f"{encoding}-be", key=score)
 
 
 def _name(encoding: str) -> str:
