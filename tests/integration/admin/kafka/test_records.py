@@ -7,11 +7,14 @@ from contextlib import AsyncExitStack
 from datetime import timedelta
 
 import pytest
+from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.formats.batches.records import Record, encode_batch
 from confluent_kafka import Producer
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, produce
 from fixtures.clients.kafka_security import User, acl, client_properties, secure_properties
+from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 
@@ -87,6 +90,49 @@ async def test_bytes_are_kept_in_a_file_and_escaped_on_a_terminal(aquifer, broke
         os.close(ours)
         os.close(theirs)
     assert shown.split(b"\r\n") == [rb"\xff\x1b[2J\r", b"", b"\\x9b\tx", b""]
+
+
+async def test_a_header_name_that_is_not_utf8_spoils_only_its_headers(aquifer, broker):
+    """It also comes after many records, when Python has optimised the code that prints them."""
+    sent = [
+        Record(offset=offset, timestamp_ms=0, key=None, value=b"v", headers=((name, None),))
+        for offset, name in enumerate(("\udcff", *["n"] * 100, "\udcff", "n"))
+    ]
+    async with KafkaWire(broker.port("PLAINTEXT")) as wire:
+        topic = await WireTopic.create(wire, retention_ms="-1")
+        assert not (await topic.produce(encode_batch(sent))).error_code
+    records = objects(await aquifer.out("consume", "t", "--json"))
+    good = [{"key": "n", "value": None}]
+    assert [each["headers"] for each in records] == [None, *[good] * 100, None, good]
+    assert records[0]["value"] == "v"
+    assert records[0]["headers_error"] == "a header's name is not UTF-8"
+
+
+async def test_a_read_starts_and_ends_in_gaps_from_compaction(aquifer, broker):
+    configs = {"min_cleanable_dirty_ratio": "0", "delete_retention_ms": "0"}
+    await create(broker, cleanup_policy="compact", **configs)
+    file = aquifer.file(b"a:old\nb:old\na:new\nb:\n")
+    await aquifer.out("produce", "t", file, "--key-separator", ":", "--tombstones")
+    log = broker.services.logs.get("t", 0)
+    await log.roll_active()
+
+    async def is_compacted():
+        await log.compact(CleanerSettings())
+        return await aquifer.out("consume", "t", "--keys") == b"a\tnew\n"
+
+    await eventually(is_compacted, timeout_s=120)
+    assert await aquifer.out("consume", "t", "--offset", 3) == b""
+    assert await aquifer.out("consume", "t", "--group", "g", "--count", 2) == b"new\n"
+    assert (await aquifer.json("groups", "describe", "g"))["lag"] == 0
+
+
+async def test_progress_bars_stay_out_of_the_output(aquifer, broker):
+    await create(broker)
+    aquifer.environment |= {"FORCE_COLOR": "1", "TERM": "xterm"}
+    produced = await aquifer.run("produce", "t", aquifer.file(b"a\nb\n"), "--json")
+    assert ("producing" in produced.err, json.loads(produced.out)["records"]) == (True, 2)
+    consumed = await aquifer.run("consume", "t")
+    assert ("2/2" in consumed.err, consumed.out) == (True, b"a\nb\n")
 
 
 async def test_a_file_with_a_bad_line_produces_nothing_and_a_pipe_what_precedes_it(aquifer, broker):
@@ -203,6 +249,7 @@ async def test_a_secured_listener(piped_command, start_broker):
     assert "refused the login" in wrong
     denied = await aquifer.error("produce", "t", file, *login("bob"))
     assert "PERMISSION_DENIED" in denied
+    assert "may not write to the topic" in denied
     assert "records produced: 0" in denied
     await aquifer.out("produce", "t", file, *login("alice"))
     assert "PERMISSION_DENIED" in await aquifer.error("consume", "t", *login("alice"))

@@ -34,8 +34,10 @@ def create_client(
         raise InvalidConfigurationError(
             f"the command sets the client property {min(taken)} itself; remove it"
         )
+    # Even at level 0 librdkafka prints fatal errors, which the command reports; nobody reads the queue.
+    quiet = {} if tuning.keys() & {"debug", "log_level"} else {"log_level": 0, "log.queue": True}
     try:
-        return kind({**defaults, **tuning, **required})
+        return kind({**quiet, **defaults, **tuning, **required})
     except KafkaException as error:
         raise client_failure("client properties", error.args[0]) from error
     except (TypeError, ValueError) as error:

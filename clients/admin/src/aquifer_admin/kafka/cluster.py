@@ -102,7 +102,6 @@ class KafkaCluster:
             "bootstrap.servers": ",".join(map(address_text, servers)),
             "allow.auto.create.topics": False,
             "client.id": CLIENT_ID,
-            "log_level": 0,
         }
 
     async def ask_any(self, request: str, **fields: Any) -> Any:
@@ -300,7 +299,7 @@ async def connect(session: Session, settings: ClientSettings) -> AsyncIterator[K
     if not settings.bootstrap:
         snapshot = await _snapshot(session)
         listeners, cluster_id = _listeners(snapshot), snapshot.cluster_id
-        hint = "see `aquifer topics list`, or pass --bootstrap for a topic of Apache Kafka"
+        hint = "see `aquifer topics list` and `aquifer topics create`, or pass --bootstrap for Apache Kafka"
     unreachable: list[AquiferError] = []
     for listener, seeds in listeners.items():
         security = Security(settings.security, options.tls, listener)

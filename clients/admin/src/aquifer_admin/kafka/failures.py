@@ -80,6 +80,9 @@ def refusal(subject: str, code: "ErrorCode", message: str | None = None) -> Aqui
 
 def client_failure(subject: str, error: KafkaError) -> AquiferError:
     """For an error of librdkafka."""
+    if error.code() == KafkaError.CLUSTER_AUTHORIZATION_FAILED:
+        # This is how a broker refuses a producer id to a user who may write to no topic.
+        return _error(f"{subject}: this user may not write to the topic", _DENIED)
     return _error(f"{subject}: {error.str()}", _KINDS.get(error.code(), _RETRIABLE))
 
 

@@ -8,7 +8,7 @@ import stat
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import cast
+from operator import methodcaller
 
 from aquifer_core.text.escaping import escaped
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Message
@@ -92,7 +92,6 @@ class RecordPrinter:
 
 
 def _document(record: Message) -> Document:
-    headers = cast(list[tuple[str, bytes | None]], record.headers() or [])
     return {
         "topic": record.topic(),
         "partition": record.partition(),
@@ -100,8 +99,18 @@ def _document(record: Message) -> Document:
         "timestamp_ms": _timestamp_ms(record),
         **_field("key", record.key()),
         **_field("value", record.value()),
-        "headers": [{"key": key, **_field("value", value)} for key, value in headers],
+        **_headers(record),
     }
+
+
+def _headers(record: Message) -> Document:
+    try:
+        # For a name that is not UTF-8 the client returns a broken list and leaves an exception set.
+        # Python's optimised method call misses that, and the process crashes; `methodcaller` checks.
+        headers = methodcaller("headers")(record) or []
+    except (SystemError, UnicodeDecodeError):
+        return {"headers": None, "headers_error": "a header's name is not UTF-8"}
+    return {"headers": [{"key": key, **_field("value", value)} for key, value in headers]}
 
 
 def _field(name: str, data: bytes | None) -> Document:
