@@ -134,6 +134,26 @@ def test_diskless_topics_share_their_uploads_and_an_idle_one_pays_for_none():
     assert costs["idle"].current.total_cost == 0
 
 
+def test_topics_that_become_diskless_together_pay_for_their_files_once():
+    def costs(configs):
+        topics = dict.fromkeys("abc", (configs, log()))
+        topics["compacted"] = ({"cleanup.policy": "compact"}, log())
+        return estimate_costs(extents(topics), now_ms=NOW_MS)
+
+    def requests(found):
+        return found.all_diskless_cost - sum(
+            each.diskless.total_cost - each.diskless.request_cost
+            if each.diskless
+            else each.current.total_cost
+            for each in found.topics
+        )
+
+    before, after = costs({}), costs(DISKLESS)
+    files, copies = 12 * (0.005 + 3 * 0.0004), 3 * (5 + 600 / 32) / 600 * 0.005
+    assert requests(before) == pytest.approx((files + copies) * MONTH_S / 1000)
+    assert after.all_diskless_cost == pytest.approx(after.total_cost)
+
+
 def test_few_batches_need_few_uploads():
     wal = {"start_offset": 0, "end_offset": 10_240, "size_bytes": 10 * MIB}
     topic = priced(extents({"t": (DISKLESS, log(wal=wal, records_per_batch=1024))}))["t"]

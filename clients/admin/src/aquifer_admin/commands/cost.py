@@ -116,6 +116,7 @@ async def cost(
     document: Document = {
         "prices": asdict(prices),
         "total_cost": _rounded(costs.total_cost),
+        "all_diskless_cost": _rounded(costs.all_diskless_cost),
         "topics": [_document(each) for each in costs.topics],
         "assumptions": list(costs.assumed),
         "notices": list(costs.notices),
@@ -125,7 +126,7 @@ async def cost(
     body = stacked(
         table("Measured: stored now", _MEASURED, rows),
         table("Estimated: requests and traffic a month", _ESTIMATED, rows),
-        table(title, _COSTS, rows + [_total(rows)] * (len(rows) > 1)),
+        table(title, _COSTS, rows + [_total(rows, costs)] * (len(rows) > 1)),
         sentences([*costs.notices, _prices_text(costs, price_file), *costs.assumed]),
     )
     return Report(document=document, body=body if rows else stacked("Topics: none"))
@@ -179,12 +180,12 @@ def _rows(costs: Costs, documents: Sequence[Document]) -> list[Document]:
     return rows
 
 
-def _total(rows: Sequence[Document]) -> Document:
+def _total(rows: Sequence[Document], costs: Costs) -> Document:
     """A topic that cannot have a kind counts as it is."""
     known = [row for row in rows if row["total_cost"] is not None]
-    return {"topic": "(all)"} | {
+    return {"topic": "(all)", "diskless": costs.all_diskless_cost} | {
         key: sum(row["total_cost"] if row[key] is None else row[key] for row in known)
-        for key in (*_PRICED, *_ALTERNATIVES)
+        for key in (*_PRICED, "untiered", "tiered")
     }
 
 

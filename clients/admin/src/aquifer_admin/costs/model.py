@@ -92,12 +92,15 @@ class Costs:
         topics: the most expensive first.
         notices: what is missing from the figures.
         assumed: what the estimates rest on; one sentence each.
+        all_diskless_cost: if all `topics` that can became diskless together. They would share WAL files,
+            so it can be far below the sum of their alternatives.
     """
 
     prices: Prices
     topics: Sequence[TopicCost]
     notices: Sequence[str]
     assumed: Sequence[str]
+    all_diskless_cost: float
 
     @property
     def total_cost(self) -> float:
@@ -154,36 +157,54 @@ def estimate_costs(
     cluster = _Cluster(extents, prices, assumptions or Assumptions())
     now_ms = SystemClock().now_ms() if now_ms is None else now_ms
     loads = [cluster.load_of(each, now_ms) for each in extents.topics]
-    writers = {kind: _WalWriters(cluster.limits, kind, loads) for kind in _DISKLESS}
+    sharing = {kind: [each for each in loads if each.topic.kind is kind] for kind in _DISKLESS}
+    writers = {kind: _WalWriters(cluster.limits, kind, sharing[kind]) for kind in _DISKLESS}
     loads = [each for each in loads if only is None or each.topic.name in only]
     topics = [cluster.cost_of(each, writers) for each in loads]
+    joining = [
+        load
+        for load, priced in zip(loads, topics, strict=True)
+        if priced.diskless and load.topic.kind not in _DISKLESS
+    ]
+    together = _WalWriters(cluster.limits, Kind.DISKLESS, sharing[Kind.DISKLESS] + joining)
+    all_diskless = (
+        cluster.bill(load, Kind.DISKLESS, {Kind.DISKLESS: together})
+        if priced.diskless and load.topic.kind is not Kind.COORDINATED
+        else priced.current
+        for load, priced in zip(loads, topics, strict=True)
+    )
     return Costs(
         prices=prices,
         topics=sorted(topics, key=lambda each: -each.current.total_cost),
         notices=extents.notices,
         assumed=cluster.assumed(loads),
+        all_diskless_cost=sum(each.total_cost for each in all_diskless),
     )
 
 
 class _WalWriters:
     """The uploads of one diskless mode. Its topics share them, and pay in proportion to their bytes."""
 
-    def __init__(self, limits: WalLimits, kind: Kind, loads: Sequence[_Load]) -> None:
+    def __init__(self, limits: WalLimits, kind: Kind, members: Sequence[_Load]) -> None:
         self._limits = limits
         self._kind = kind
-        self._bytes_per_s = sum(each.bytes_per_s for each in loads if each.topic.kind is kind)
-        self._batches_per_s = sum(each.batches_per_s for each in loads if each.topic.kind is kind)
+        self._members = {each.topic.topic_id for each in members}
+        # Apache Kafka's topics share files only with each other.
+        self._bytes_per_s = {False: 0.0, True: 0.0}
+        self._batches_per_s = {False: 0.0, True: 0.0}
+        for each in members:
+            self._bytes_per_s[each.topic.is_apache_kafka] += each.bytes_per_s
+            self._batches_per_s[each.topic.is_apache_kafka] += each.batches_per_s
 
     def share_of(self, load: _Load) -> tuple[float, float]:
-        """WAL files and writes of the journal's mirror per second, for a topic that has this mode or joins it."""
-        bytes_per_s, batches_per_s = load.bytes_per_s, load.batches_per_s
-        if not bytes_per_s:
+        """WAL files and writes of the journal's mirror per second, for a member or a topic that joins them."""
+        if not load.bytes_per_s:
             return 0, 0
-        if load.topic.kind is self._kind:
-            bytes_per_s, batches_per_s = self._bytes_per_s, self._batches_per_s
-        elif not load.topic.is_apache_kafka:
-            bytes_per_s += self._bytes_per_s
-            batches_per_s += self._batches_per_s
+        bytes_per_s = self._bytes_per_s[load.topic.is_apache_kafka]
+        batches_per_s = self._batches_per_s[load.topic.is_apache_kafka]
+        if load.topic.topic_id not in self._members:
+            bytes_per_s += load.bytes_per_s
+            batches_per_s += load.batches_per_s
         paced = min(batches_per_s, load.brokers * self._limits.puts_per_second)
         files = max(paced, bytes_per_s / self._limits.file_bytes)
         mirror = min(files, _MIRROR_PUTS_PER_S) if self._kind is Kind.COORDINATED else 0
@@ -239,7 +260,7 @@ class _Cluster:
         topic = load.topic
         diskless = topic.kind if topic.kind in _DISKLESS else Kind.DISKLESS
         bills = {
-            kind: self._bill(load, kind, writers) for kind in (Kind.UNTIERED, Kind.TIERED, diskless)
+            kind: self.bill(load, kind, writers) for kind in (Kind.UNTIERED, Kind.TIERED, diskless)
         }
         policy = "" if topic.known is None else topic.known.configs.get("cleanup.policy", "")
         is_compacted = "compact" in policy
@@ -295,7 +316,7 @@ class _Cluster:
         partitions = max(1, len(topic.known.partitions))
         return replicas / partitions, crossings / partitions
 
-    def _bill(self, load: _Load, kind: Kind, writers: Mapping[Kind, _WalWriters]) -> Bill:
+    def bill(self, load: _Load, kind: Kind, writers: Mapping[Kind, _WalWriters]) -> Bill:
         disk_bytes, store_bytes = self._stored(load, kind)
         elsewhere = 1 - 1 / load.zones
         if kind in _DISKLESS:
