@@ -1,6 +1,6 @@
 """Asks the managers why segments are still local, not yet deleted, or unreadable. Prints nothing."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from aquifer.common.v1 import partition_pb2
@@ -31,12 +31,22 @@ async def read_explanations(
     *,
     offset: int | None = None,
     segment: str | None = None,
+    advance: Callable[[], None] = lambda: None,
 ) -> list[Document]:
     """Explains an offset, a remote segment or the most overdue segments. Each partition costs a trial read.
 
     Show a row's `finding` and `text`. Its `question` is `unreadable` for healthy data too.
+
+    Args:
+        advance: called after each partition.
     """
-    answers = await in_parallel(_explain(session, where, offset, segment) for where in partitions)
+
+    async def explain(where: partition_pb2.TopicIdPartition) -> list[Document]:
+        rows = await _explain(session, where, offset, segment)
+        advance()
+        return rows
+
+    answers = await in_parallel(map(explain, partitions))
     return [row for each in answers for row in each]
 
 

@@ -247,6 +247,18 @@ async def test_retention_stops_at_an_older_segment_that_stays(world: TaskWorld) 
     assert "offset 0 " in behind.text
 
 
+@pytest.mark.parametrize(("size", "limits"), [(-1, "7d0h"), (10 << 30, "7d0h or 10.0 GiB")])
+async def test_ages_and_limits_have_readable_units(
+    world: TaskWorld, size: int, limits: str
+) -> None:
+    log = world.leading(config=TopicConfig(retention_ms=7 * 86_400_000, retention_bytes=size))
+    world.roll(log, 1, timestamp_ms=START_MS)
+    await world.copy()
+    await world.clock.sleep(90)
+    [answer] = await why(world, REMOTE, 10)
+    assert answer.text == f"its newest record is 1m30s old; retention is {limits}"
+
+
 async def test_an_unknown_newest_record_is_not_decades_old(world: TaskWorld) -> None:
     log = world.leading(config=TopicConfig(retention_ms=10**6))
     world.roll(log, 1, timestamp_ms=-1)

@@ -1,5 +1,6 @@
 """`aquifer why`: explain why a segment is still local, not yet deleted, or unreadable."""
 
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -13,7 +14,7 @@ from aquifer_admin.coordinated.journal import read_pins
 from aquifer_admin.documents import Document
 from aquifer_admin.explanations import explanation as explanation  # noqa: PLC0414
 from aquifer_admin.explanations import read_explanations
-from aquifer_admin.render import Column, Report, as_duration, stacked, table
+from aquifer_admin.render import Column, Report, as_duration, progress_by_count, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
 from aquifer_admin.wal_pins import pin_document
 
@@ -67,7 +68,11 @@ async def why(
         raise typer.BadParameter("pass --offset or --segment, not both")
     found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
     partitions = partitions_of(found, partition)
-    rows = await read_explanations(session, partitions, offset=offset, segment=segment)
+    with progress_by_count() as progress:
+        advance = partial(progress.advance, progress.add_task("explaining", total=len(partitions)))
+        rows = await read_explanations(
+            session, partitions, offset=offset, segment=segment, advance=advance
+        )
     document: Document = {"topic": topic, "explanations": rows}
     caption = None
     if not is_true(found.configs, REMOTE_STORAGE_ENABLE):

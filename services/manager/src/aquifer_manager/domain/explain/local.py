@@ -115,10 +115,12 @@ def _kept_by(config: TopicConfig, segment: LocalSegment, now_ms: int) -> str | N
         return None
     parts = []
     if limit_ms >= 0:
-        parts.append(f"its newest record is {age_ms} ms old; local retention is {limit_ms} ms")
+        parts.append(
+            f"its newest record is {as_duration(age_ms)} old; local retention is {as_duration(limit_ms)}"
+        )
     if limit_bytes >= 0:
         parts.append(
-            f"{segment.bytes_after} bytes follow it; local retention is {limit_bytes} bytes"
+            f"{as_bytes(segment.bytes_after)} follow it; local retention is {as_bytes(limit_bytes)}"
         )
     return " and ".join(parts) or "local retention is unlimited"
 

@@ -4,6 +4,7 @@ from aquifer_core.errors import ErrorReason
 from aquifer_core.remote_log.lineage import last_offset_in
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.amounts import as_bytes, as_duration
 
 from aquifer_manager.domain.explain.evidence import (
     Evidence,
@@ -167,10 +168,10 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
             f" retained: {_age(evidence, first)}"
         )
         return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
-    text = (
-        f"{_age(evidence, segment)}; retention is {retention.retention_ms} ms and"
-        f" {retention.retention_bytes} bytes (negative: unlimited)"
-    )
+    limits = [as_duration(retention.retention_ms)] if retention.retention_ms >= 0 else []
+    if retention.retention_bytes >= 0:
+        limits.append(as_bytes(retention.retention_bytes))
+    text = f"{_age(evidence, segment)}; retention is {' or '.join(limits)}"
     return _explanation(segment, WhyReason.RETENTION_NOT_REACHED, text)
 
 
@@ -192,7 +193,7 @@ def _age(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> str:
         return f"its newest timestamp is unknown; it was copied {age_ms} ms ago"
     if age_ms < 0:
         return f"its newest record is {-age_ms} ms in the future"
-    return f"its newest record is {age_ms} ms old"
+    return f"its newest record is {as_duration(age_ms)} old"
 
 
 def _expiration(evidence: Evidence) -> TaskState | None:
