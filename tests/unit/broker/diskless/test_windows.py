@@ -85,6 +85,30 @@ def test_equal_requests_of_recent_records_are_no_backlog(shape):
     assert steady(Producer(**{"batch_bytes": 1_000_000, **shape})) == (4, [])
 
 
+@pytest.mark.parametrize("put_s", [0.003, 0.04])
+@pytest.mark.parametrize("rate", [10, 100, 1000])
+@pytest.mark.parametrize("timestamps", ["slow clock", "constant"])
+def test_equal_requests_with_event_times_are_no_backlog(timestamps, rate, put_s):
+    producer = Producer(rates=[rate], window=1, timestamp_ms=TIMESTAMPS[timestamps], **LIBRDKAFKA)
+    puts_per_s, behind = steady(producer, put_s=put_s)
+    assert 4 <= puts_per_s <= 4.25
+    assert behind == []
+
+
+def test_early_uploads_for_event_times_end_with_the_backlog():
+    producer = Producer(rates=[1000], timestamp_ms=TIMESTAMPS["slow clock"])
+    puts_per_s, behind = steady(producer, put_s=0.003)
+    assert 11 <= puts_per_s <= 16
+    assert behind == []
+    assert producer.latency_s < 0.7
+
+
+def test_a_lasting_backlog_with_event_times_is_reported():
+    producer = Producer(rates=[1e5], window=1, timestamp_ms=TIMESTAMPS["constant"])
+    puts_per_s, (found,) = steady(producer, put_s=0.003)
+    assert (puts_per_s, found.broker_setting) == (pytest.approx(25, abs=0.25), CAP)
+
+
 @pytest.mark.parametrize(
     "shape",
     [

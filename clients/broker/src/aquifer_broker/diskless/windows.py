@@ -90,6 +90,8 @@ class _Window:
 
     Attributes:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
+        has_true_times: A request was fresh, so the timestamps are times of sending.
+        refuted_s: When an early upload last showed that the backlog of its sizes was none.
     """
 
     def __init__(self, client_id: str) -> None:
@@ -97,7 +99,8 @@ class _Window:
         self.size = 0
         self.in_flight: deque[_Sent] = deque()
         self.in_flight_bytes = 0
-        self.responded_s = -inf
+        self.has_true_times = False
+        self.responded_s = self.refuted_s = -inf
         self.backlog: _Backlog | None = None
         self._arrived_s = self._released_s = -inf
         self._most_in_flight = 0
@@ -112,6 +115,7 @@ class _Window:
         if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
             self.size = self._most_in_flight
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
+        self.has_true_times |= sent.is_fresh
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._most_in_flight = now_s, len(self.in_flight)
@@ -129,6 +133,8 @@ class _Window:
         if any(each.is_fresh for each in self.in_flight):
             self._ended_full = False
             return self._lagging is not None and now_s - self._lagging_s < _EVIDENCE_S
+        if not self.has_true_times and self.size == 1 and self.in_flight_bytes < _LARGE_BATCH_BYTES:
+            return False
         # Old timestamps may be event times or a wrong clock, so sizes decide. A producer that has sent
         # everything ends with a small request. Sizes vary, so that has to happen twice in a row.
         mean_bytes = self.in_flight_bytes / len(self.in_flight)
@@ -217,15 +223,22 @@ class ProducerWindows:
 
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""
+        backlog = window.backlog
+        is_pressing = now_s - window.responded_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+        if backlog is not None and not window.has_true_times:
+            # A steady load has equal requests too, but they shrink when responses come sooner.
+            is_pressing &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
+            if not is_pressing and backlog.since_s == backlog.seen_s:
+                window.refuted_s = now_s
         if not (
-            now_s - window.responded_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+            is_pressing
+            and now_s - window.refuted_s > _EVIDENCE_S
             # A wider window fills files by itself.
             and 0 < window.in_flight_bytes < self._settings.file_bytes
             and window.leaves_records_behind(now_s)
         ):
             window.backlog = None
             return
-        backlog = window.backlog
         if backlog is None or now_s - backlog.seen_s > _EVIDENCE_S:
             backlog = window.backlog = _Backlog(since_s=now_s, counted_s=now_s)
         backlog.seen_s = now_s
