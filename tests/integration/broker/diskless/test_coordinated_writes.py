@@ -6,8 +6,10 @@ import time
 import uuid
 from collections import Counter
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.coordinated import committer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient as TransactionClient
@@ -339,3 +341,10 @@ async def test_only_a_transaction_without_a_coordinator_hangs_and_kafkas_tool_ab
 
     assert await committed(cluster) == [b"plain"]
     assert await hanging() == []
+
+
+async def test_the_buffer_gauge_counts_both_kinds_of_topics(cluster, monkeypatch):
+    values, services = [], cluster.any.services
+    monkeypatch.setattr(telemetry, "BUFFER_BYTES", SimpleNamespace(set=values.append))
+    async with services.wal.buffer.hold(1000), services.coordinated_wal.buffer.hold(20):
+        await eventually(lambda: 1020 in values)

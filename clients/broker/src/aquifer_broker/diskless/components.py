@@ -142,14 +142,14 @@ class DisklessComponents:
                 tasks=tasks,
                 on_stored=partial(_remember, reader),
             )
-        writers = [each for each in (self.writer, self.coordinated_writer) if each is not None]
-        self.windows = ProducerWindows(settings, writers, clock)
+        self._writers = list(filter(None, (self.writer, self.coordinated_writer)))
+        self.windows = ProducerWindows(settings, self._writers, clock)
 
     async def __aenter__(self) -> Self:
         await self._delete_cache()
         self._running.push_async_callback(self._delete_cache)
         self._running.push_async_callback(self._shared.tasks.close)
-        for writer in filter(None, (self.writer, self.coordinated_writer)):
+        for writer in self._writers:
             self._running.push_async_callback(writer.close, _DRAIN_S)
         self._logs.on_log_dir_offline(self._move_cache)
         self._partitions.add_listener(
@@ -243,7 +243,7 @@ class DisklessComponents:
         self.cache.retain({each for log in self._diskless_logs() for each in log.diskless.segments})
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
-        telemetry.BUFFER_BYTES.set(self.writer.buffer.used)
+        telemetry.BUFFER_BYTES.set(sum(each.buffer.used for each in self._writers))
         self.windows.check()
 
     async def _maintain_log(self, log: PartitionLog) -> None:

@@ -530,7 +530,7 @@ DISKLESS_BUFFER_BYTES: Final = Metric(
     name="aquifer.diskless.buffer.bytes",
     unit="By",
     kind=InstrumentKind.GAUGE,
-    doc="Used part of `diskless.wal.buffer.bytes`.",
+    doc="Used part of the WAL buffers. Leader-based and coordinated topics each have one of `diskless.wal.buffer.bytes`.",
 )
 DISKLESS_CACHE_BYTES: Final = Metric(
     name="aquifer.diskless.cache.bytes",
