@@ -41,7 +41,24 @@ _REPORT_FOR_S: Final = 10.0
 _LIMITED_SHARE: Final = 0.1
 _CLIENT_ID_LENGTH: Final = 200
 
-Batches = Sequence[tuple[TopicIdPartition, RecordBatch]]
+
+class SentBatch(NamedTuple):
+    """A batch without its records, which may stay in memory only while the WAL buffer counts them."""
+
+    partition: TopicIdPartition
+    size_bytes: int
+    base_timestamp_ms: int
+    max_timestamp_ms: int
+    producer_id: int
+
+    @classmethod
+    def of(cls, partition: TopicIdPartition, batch: RecordBatch) -> "SentBatch":
+        """Copies the fields of the header."""
+        times_ms = batch.base_timestamp_ms, batch.max_timestamp_ms
+        return cls(partition, batch.size_bytes, *times_ms, batch.producer_id)
+
+
+Batches = Sequence[SentBatch]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,14 +162,14 @@ class _Window:
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
         """Also notes a partition that lags while others do not, until a batch of it is recent again."""
         total_bytes, is_fresh, lagging = 0, False, None
-        for partition, batch in batches:
-            size_bytes, age_ms = batch.size_bytes, now_ms - batch.max_timestamp_ms
+        for partition, size_bytes, base_ms, max_ms, _ in batches:
+            age_ms = now_ms - max_ms
             total_bytes += size_bytes
             if age_ms > 2 * fresh_ms and size_bytes >= _LARGE_BATCH_BYTES:
                 lagging = partition
                 continue
             if not is_fresh and -fresh_ms < age_ms < fresh_ms:
-                is_fresh = now_ms - batch.base_timestamp_ms < _LONG_WAIT_MS
+                is_fresh = now_ms - base_ms < _LONG_WAIT_MS
             if self._lagging is not None and partition == self._lagging:
                 self._lagging = None
         if lagging is not None:
@@ -302,7 +319,7 @@ def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:
     """The producer's setting that limits a request of a full window."""
     if len(batches) > 1:
         return "max.request.size" if size_bytes >= _FULL_REQUEST_BYTES else "batch.size"
-    ((_, batch),) = batches
+    (batch,) = batches
     # A batch that reaches up to the present had room for all that there was.
     span_ms = batch.max_timestamp_ms - batch.base_timestamp_ms
     if size_bytes >= _LARGE_BATCH_BYTES and abs(now_ms - batch.max_timestamp_ms) >= span_ms:

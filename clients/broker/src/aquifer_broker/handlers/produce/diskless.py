@@ -16,6 +16,7 @@ from opentelemetry import trace
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.telemetry import produce_span
+from aquifer_broker.diskless.windows import SentBatch
 from aquifer_broker.diskless.writer import WalWriter, Write, WriteRequest
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
@@ -45,7 +46,7 @@ class DisklessWrites:
     def __init__(
         self, services: BrokerServices, client: Client, admission: BatchAdmission, span: trace.Span
     ) -> None:
-        self.batches: list[tuple[TopicIdPartition, RecordBatch]] = []
+        self.batches: list[SentBatch] = []
         self._span = span
         self._services = services
         self._client = client
@@ -70,7 +71,7 @@ class DisklessWrites:
         check_append_size(batch.size_bytes, config)
         request = self._request = self._request or self._begin(body, version)
         partition = topic.id_of(index)
-        self.batches.append((partition, batch))
+        self.batches.append(SentBatch.of(partition, batch))
         if batch.is_transactional and config.is_coordinated:
             return await self._add_transactional(writer, partition, batch, request)
         return partial(_response, await writer.add(partition, batch, request))
