@@ -107,7 +107,7 @@ class _Window:
 
     Attributes:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
-        has_true_times: A request was fresh, so the timestamps are times of sending.
+        has_true_times: Fresh batches have had different timestamps, so those are times of sending.
         refuted_s: When an early upload last showed that the backlog of its sizes was none.
     """
 
@@ -124,6 +124,7 @@ class _Window:
         self._lagging: TopicIdPartition | None = None
         self._lagging_s = -inf
         self._ended_full = False
+        self._fresh_at_ms: int | None = None
 
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
         fresh_s = max(interval_s, _MIN_FRESH_S)
@@ -132,7 +133,6 @@ class _Window:
         if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
             self.size = self._most_in_flight
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
-        self.has_true_times |= sent.is_fresh
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._most_in_flight = now_s, len(self.in_flight)
@@ -170,6 +170,8 @@ class _Window:
                 continue
             if not is_fresh and -fresh_ms < age_ms < fresh_ms:
                 is_fresh = now_ms - base_ms < _LONG_WAIT_MS
+                self.has_true_times |= self._fresh_at_ms not in (None, max_ms)
+                self._fresh_at_ms = max_ms
             if self._lagging is not None and partition == self._lagging:
                 self._lagging = None
         if lagging is not None:
