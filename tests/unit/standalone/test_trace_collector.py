@@ -1,7 +1,7 @@
 """The embedded collector: its queries over gRPC, and its memory."""
 
+import asyncio
 import gc
-import itertools
 import tracemalloc
 
 import grpc
@@ -13,35 +13,7 @@ from aquifer_core.errors import UnavailableError
 from aquifer_standalone.trace_collector import TraceCollector
 from aquifer_standalone.traces.spans import span_of
 from aquifer_standalone.traces.store import TraceStore
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
-from opentelemetry.proto.trace.v1.trace_pb2 import Span
-
-_ids = itertools.count(1)
-_FIELDS = {str: "string_value", int: "int_value", float: "double_value"}
-
-
-def span(name, parent=None, *, link=None, error=None, **attributes):
-    """Each span begins 1 ms after the previous one, and takes 5 ms."""
-    number = next(_ids)
-    return Span(
-        trace_id=parent.trace_id if parent else number.to_bytes(16),
-        span_id=number.to_bytes(8),
-        parent_span_id=parent.span_id if parent else b"",
-        name=name,
-        start_time_unix_nano=number * 10**6,
-        end_time_unix_nano=(number + 5) * 10**6,
-        status={"code": 2, "message": error} if error else None,
-        links=[{"span_id": link.span_id}] if link else [],
-        attributes=[
-            {"key": f"aquifer.{key}", "value": {_FIELDS[type(value)]: value}}
-            for key, value in attributes.items()
-        ],
-    )
-
-
-def records(start, end, topic="orders", partition=0, topic_id="first"):
-    offsets = {"start_offset": start, "end_offset": end}
-    return {"topic": topic, "topic_id": topic_id, "partition": partition, **offsets}
+from fixtures.stack.spans import records, send, span
 
 
 @pytest.fixture
@@ -54,11 +26,6 @@ async def collector():
 async def queries(collector):
     async with TraceQueries(collector.endpoint, timeout_s=60) as client:
         yield client
-
-
-async def send(collector, *spans):
-    request = ExportTraceServiceRequest(resource_spans=[{"scope_spans": [{"spans": spans}]}])
-    await collector.Export(request, None)
 
 
 def ids(*spans):
@@ -133,6 +100,20 @@ async def test_related_traces_share_offsets_an_object_or_a_link(collector, queri
     for each in related:
         back = await queries.related(each.trace_id.hex())
         assert back[0].summary.trace_id == produce.trace_id.hex()
+
+
+async def test_an_idle_client_may_ping(collector):
+    pinging = [
+        ("grpc.keepalive_time_ms", 50),
+        ("grpc.keepalive_permit_without_calls", 1),
+        ("grpc.http2.max_pings_without_data", 0),
+        ("grpc.http2.min_time_between_pings_ms", 50),
+    ]
+    address = collector.endpoint.removeprefix("http://")
+    async with grpc.aio.insecure_channel(address, pinging) as channel:
+        await channel.channel_ready()
+        await asyncio.sleep(5)  # gRPC pings once a second at most, and tolerates three
+        assert channel.get_state() is grpc.ChannelConnectivity.READY
 
 
 async def test_a_huge_trace_keeps_its_root_and_counts_the_rest(collector, queries):

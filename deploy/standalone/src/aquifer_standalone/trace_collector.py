@@ -69,8 +69,12 @@ class TraceCollector(rpc.TraceServiceServicer):
     async def __aenter__(self) -> Self:
         self._server = grpc.aio.server(
             handlers=[query_handler(self._store)],
-            # By default, two collectors on one port would each get a part of the spans.
-            options=[("grpc.so_reuseport", 0)],
+            options=[
+                # By default, two collectors on one port would each get a part of the spans.
+                ("grpc.so_reuseport", 0),
+                # The console's idle connection pings more often than gRPC allows by default.
+                ("grpc.http2.max_ping_strikes", 0),
+            ],
         )
         rpc.add_TraceServiceServicer_to_server(self, self._server)  # type: ignore[no-untyped-call]
         metrics_rpc.add_MetricsServiceServicer_to_server(self._counters, self._server)  # type: ignore[no-untyped-call]
