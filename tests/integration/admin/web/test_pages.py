@@ -12,6 +12,7 @@ from aquifer_standalone.ports import hold_port
 from aquifer_standalone.trace_collector import TraceCollector
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import SHOWN_MARKUP, TRACE_ID, add_trace, fill, running_console
+from fixtures.stack.spans import records, send, span
 from fixtures.storage.linked_storage import linked_services
 
 ROLES = ("metadata", "manager", "storage")
@@ -128,6 +129,18 @@ async def test_traces_are_found_by_topic_and_drawn_to_scale(closed):
             trace = await visitor.until(link, SHOWN_MARKUP, "the store is down")
             assert '<rect x="50.0%" width="50.0%"' in trace.html
             assert (await visitor.open(f"/traces/{'0' * 32}")).status == 404
+
+
+async def test_a_cold_fetch_lists_its_copy_before_the_many_produces(closed):
+    produces = [span("produce", **records(offset, offset)) for offset in range(30)]
+    copy, fetch = (span(name, **records(0, 29)) for name in ("copy segment", "remote read"))
+    async with TraceCollector() as collector:
+        await send(collector, *produces, copy, fetch)
+        endpoints = dict.fromkeys(ROLES, closed)
+        async with running_console(endpoints, collector=collector.endpoint) as visitor:
+            page = await visitor.until(f"/traces/{fetch.trace_id.hex()}", "21 more")
+    listed = [f"/traces/{each.trace_id.hex()}" for each in (copy, *produces)]
+    assert page.links("/traces/") == listed
 
 
 async def test_without_the_collector_traces_link_to_the_users_viewer(closed):

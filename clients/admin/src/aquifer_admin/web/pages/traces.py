@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from collections import Counter
 from typing import Final
 
 from aiohttp import web
@@ -44,6 +45,9 @@ async def _trace(request: web.Request) -> web.Response:
             f"The collector does not have trace {trace_id}. It keeps only recent traces, in memory,"
             " and new ones take a few seconds to arrive."
         )
+    # One copy would get lost among the many produces of its segment.
+    counts = Counter(each.summary.activity for each in related)
+    related.sort(key=lambda each: counts[each.summary.activity])
     total_ms = max((span.start_ms + span.duration_ms for span in trace.spans), default=0) or 1
     services = list(dict.fromkeys(span.service for span in trace.spans))
     return render(
