@@ -32,6 +32,10 @@ async def check_forms(page, name):
             "[getComputedStyle(document.body).backgroundColor, document.documentElement.scrollWidth]"
         )
         assert needed_width <= width, f"{name} scrolls sideways in {form} form"
+        cut_off = await page.locator(".scroll").evaluate_all(
+            "boxes => boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.innerText)"
+        )
+        assert cut_off == [], f"{name} hides columns in {form} form"
         await page.screenshot(path=ROOT / f"build/screenshots/{name}-{form}.png", full_page=True)
     assert backgrounds["light"] != backgrounds["dark"]
 
