@@ -1,4 +1,4 @@
-"""The root wheel alone provides every command, and the demo runs from it outside the checkout."""
+"""The root wheel alone provides every command. The demo and the tutorial run from it outside the checkout."""
 
 import re
 import subprocess
@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from aquifer_core import __version__
 from fixtures.deployment.members import ROOT, members
+from fixtures.deployment.reader import reader_in
 from packaging.requirements import Requirement
 
 pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]
@@ -71,3 +72,15 @@ def test_the_demo_tiers_a_little_data_fails_over_and_shows_a_fetch(prefix, tmp_p
     assert re.search(r"replication factor 3.*kill -9 broker.*consumed", output, re.S)
     assert "aquifer-broker remote read" in output
     assert "already holds a cluster" in run(*demo, cwd=tmp_path, exit_code=1)
+
+
+async def test_the_readme_and_the_tutorial_do_what_they_say(prefix, tmp_path):
+    start, *rest = (ROOT / "docs/tutorial.md").read_text().split("\n## ")[1:]
+    [hello] = re.findall(r"^```sh\n(.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)
+    async with reader_in(tmp_path, prefix / "bin") as reader:
+        await reader.follow(start)
+        assert (await reader.run(hello)).endswith("\nfirst record\n")
+        for section in rest:
+            await reader.follow(section)
+        assert reader.visited >= {"", "topics", "traces"}
+        assert reader.output.startswith("stopped")
