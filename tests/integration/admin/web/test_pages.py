@@ -68,7 +68,7 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
         await visitor.until(
             "/",
             "Broker 2 is down",
-            "aquifer brokers drain 2",
+            "aquifer brokers drain 2 --apply",
             "are under-replicated. Start broker 2",
         )
 

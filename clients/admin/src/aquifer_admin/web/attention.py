@@ -83,7 +83,7 @@ def _of_processes(status: Document) -> Iterator[Finding]:
         number = each["broker_id"]
         if not each["alive"]:
             remedy = (
-                f"Start it. If it is gone for good, run `aquifer brokers drain {number}`"
+                f"Start it. If it is gone for good, run `aquifer brokers drain {number} --apply`"
                 f" and then `aquifer brokers remove {number}`."
             )
             yield Finding(title=f"Broker {number} is down.", remedy=remedy, is_outage=True)
