@@ -11,6 +11,8 @@ import pytest
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import PartitionChange
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
+from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
@@ -146,3 +148,25 @@ async def test_several_watches_of_a_partition_each_see_everything(
             await eventually(lambda: len(one[partition]) == 2, timeout_s=WAIT_S)
         for seen in (one, two):
             assert [change.segment for change in seen[partition]] == [first, second]
+
+
+async def test_watchers_of_the_cluster_share_their_polls(metadata_database, statements):
+    await initialize_cluster(metadata_database)
+    signal = ChangeSignal(metadata_database)
+    watch = SqlClusterWatch(metadata_database, signal, SystemClock(), poll_s=0.05, heartbeat_s=0)
+    versions = [[] for _ in range(50)]
+
+    async def follow(seen):
+        async for update in watch.changes(1):
+            seen.append(update.version)
+            if update.version == 2:
+                return
+
+    async with asyncio.TaskGroup() as group:
+        for seen in versions:
+            group.create_task(follow(seen))
+        await eventually(lambda: all(len(seen) >= 5 for seen in versions), timeout_s=WAIT_S)
+        assert statements["SELECT"] < sum(map(len, versions)) / 5
+        unnoticed = text("UPDATE cluster SET version = 2")
+        await metadata_database.write(lambda connection: connection.execute(unnoticed))
+    assert {seen[-1] for seen in versions} == {2}

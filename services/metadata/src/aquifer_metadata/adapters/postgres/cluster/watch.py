@@ -1,10 +1,11 @@
 """Streams cluster changes."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -26,6 +27,7 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 
 _MAX_VERSIONS_PER_DELTA = 1000
+_MAX_WATCHERS_PER_POLL = 10_000
 
 
 class SqlClusterWatch:
@@ -45,6 +47,12 @@ class SqlClusterWatch:
         self._clock = clock
         self._poll_s = poll_s
         self._heartbeat_s = heartbeat_s
+        self._versions = RequestBatcher(
+            self._read_version,
+            most_at_once=1,
+            most_together=_MAX_WATCHERS_PER_POLL,
+            is_of_one=lambda _: False,
+        )
 
     async def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         version = from_version
@@ -60,11 +68,14 @@ class SqlClusterWatch:
                 if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s:
                     yield ClusterUpdate(version=version)
                     last_sent_s = self._clock.monotonic_s()
-                await subscription.wait(self._poll_s)
+                # All watchers poll at the same moments, so that one statement serves them.
+                await subscription.wait(self._poll_s - self._clock.monotonic_s() % self._poll_s)
+
+    async def _read_version(self, watchers: Sequence[None]) -> list[int]:
+        return [await self._database.read(cluster_log.current_version)] * len(watchers)
 
     async def _next(self, version: int) -> ClusterUpdate | None:
-        current = await self._database.read(cluster_log.current_version)
-        if current == version:
+        if await self._versions.answer(None) == version:
             return None
 
         async def work(connection: AsyncConnection) -> ClusterUpdate:
