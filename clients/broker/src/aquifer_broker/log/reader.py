@@ -7,7 +7,6 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, c
 
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.diskless.segment import DisklessSegment
-from aquifer_broker.log.segments.batch_scan import BatchLocation
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import FetchIsolation, LogRead
@@ -47,8 +46,7 @@ async def read_log(
     located = _locate(state, fetch_offset, bound, isolation) if fetch_offset < bound else None
     if located is None:
         return LogRead(records=b"", offsets=offsets, aborted_transactions=aborted)
-    segment, first = located
-    position, first_end = first.position, first.end_position
+    segment, position, first_end, first_offset = located
     segment_end = state.end_of(segment)
     end = segment.size_bytes if bound >= segment_end else segment.position_of(bound)
     size = min(max_bytes, end - position)
@@ -60,7 +58,7 @@ async def read_log(
         size = segment.without_partial_batch(position, size)
     if size > 0 and isolation is FetchIsolation.TXN_COMMITTED:
         # A transaction whose marker was skipped would look unfinished, and hide its producer's next one.
-        aborted = _aborted(state, segment, max(fetch_offset, first.base_offset), position, size)
+        aborted = _aborted(state, segment, max(fetch_offset, first_offset), position, size)
     records = await segment.log_file.read(position, size) if size > 0 else b""
     return LogRead(records, offsets, aborted, end - position, bound > segment_end)
 
@@ -106,16 +104,22 @@ def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
 
 def _locate(
     state: LogState, offset: int, bound: int, isolation: FetchIsolation
-) -> tuple[LogSegment, BatchLocation] | None:
-    """The batch at which a read starts; gaps are skipped."""
+) -> tuple[LogSegment, int, int, int] | None:
+    """The batch at which a read starts: its segment, start, end and base offset. Gaps are skipped.
+
+    A follower's read needs no base offset, and gets the fetch offset near the log end.
+    """
     is_follower = isolation is FetchIsolation.LOG_END
+    active = state.segments.active
+    if is_follower and (recent := active.recent_range(offset)) is not None:
+        return active, *recent, offset
     found = None
     for segment in state.segments.from_offset(offset):
         if segment.base_offset >= bound:
             break
         place = segment.find(offset) if is_follower else segment.find_records(offset, bound)
         if place is not None:
-            found = segment, place
+            found = segment, place.position, place.end_position, place.base_offset
             if is_follower or not place.is_empty:
                 break
     return found

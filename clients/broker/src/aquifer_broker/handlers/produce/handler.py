@@ -51,7 +51,7 @@ _ALL: Final = -1
 _ACKS: Final = (0, 1, _ALL)
 
 _Outcome = PartitionResponse | Callable[[], PartitionResponse]
-"""A partition's response, or a function that returns it once the request's commits have ended."""
+"""A partition's response, or a function that returns it. Either is final once the request's commits have ended."""
 
 
 class _Target(NamedTuple):
@@ -182,11 +182,9 @@ class ProduceHandler:
             "log_start_offset": info.log_start_offset,
             "record_errors": (),
         }
-        if not acks_all:
-            return appended
-        replicated: asyncio.Future[ErrorCode] = asyncio.Future()
-        commits.add(hosted, info.last_offset, epoch, replicated.set_result)
-        return partial(_after_replication, appended, replicated)
+        if acks_all:
+            commits.add(hosted, info.last_offset, epoch, partial(_after_replication, appended))
+        return appended
 
     def _target(self, key: TopicKey) -> _Target:
         topic = self._services.find_topic(key)
@@ -232,11 +230,9 @@ async def _when_committed(
     return respond()
 
 
-def _after_replication(
-    appended: PartitionResponse, replicated: asyncio.Future[ErrorCode]
-) -> PartitionResponse:
-    code = replicated.result()
-    return {**appended, "error_code": code, "base_offset": -1} if code else appended
+def _after_replication(appended: PartitionResponse, code: ErrorCode) -> None:
+    if code:
+        appended["error_code"], appended["base_offset"] = code, -1
 
 
 def _failed(index: int, error: AquiferError) -> PartitionResponse:

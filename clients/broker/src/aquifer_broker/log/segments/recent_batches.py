@@ -31,6 +31,13 @@ class RecentBatches:
         index = bisect_left(self._last_offsets, offset)
         return self._end_positions[index - 1] if index else None
 
+    def range_of(self, offset: int) -> tuple[int, int] | None:
+        """Where the batch that holds an offset, or else the next one, begins and ends; None if it is not known."""
+        index = bisect_left(self._last_offsets, offset)
+        if 0 < index < len(self._end_positions):
+            return self._end_positions[index - 1], self._end_positions[index]
+        return None
+
     def boundary_below(self, position: int) -> int:
         """The last known batch boundary at or before a position; 0 if there is none."""
         index = bisect_right(self._end_positions, position)

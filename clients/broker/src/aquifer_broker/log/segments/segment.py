@@ -219,6 +219,10 @@ class LogSegment:
             return next_batch(self.log_file, position)
         return find_batch(self.log_file, self.offset_index.lookup(offset).position, offset)
 
+    def recent_range(self, offset: int) -> tuple[int, int] | None:
+        """The start and end of the batch that `find` returns, if that is known without reading."""
+        return None if self._recent is None else self._recent.range_of(offset)
+
     def position_of(self, offset: int) -> int:
         """Where the batch that `find` returns begins; the size of the file past the last batch."""
         if self._recent is not None and (position := self._recent.position_of(offset)) is not None:
