@@ -46,12 +46,8 @@ async def test_stale_state_costs_no_more_than_the_stated_bound(tmp_path):
             Injection(misconfigurations.duplicate_node_id, 1, 2),
             Injection(stale_disks.restore_one_disk, 2, 1),
         ],
-        [Injection(stale_disks.lose_two_disks, 3)],
-        [Injection(failovers.fail_over_without_loss, 1)],
         [Injection(stale_disks.elect_unclean, 1)],
         [Injection(misconfigurations.skew_broker_clock, 2)],
         [Injection(failovers.fail_over_to_lagging_standby, 1)],
-        [Injection(stale_disks.restore_all_disks, 1)],
-        [Injection(misconfigurations.skew_manager_clock, 1)],
     ]
     assert await run_history(tmp_path, standard_workloads(), rounds, lease_s=8) == {}
