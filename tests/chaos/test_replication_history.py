@@ -34,8 +34,9 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     coordinated = CoordinatedTransactions("coordinated-transactions", coordinator=2)
     workloads = [*standard_workloads(), coordinated, broken]
     violations = await run_history(tmp_path, workloads, rounds, lease_s=15)
-    assert violations.pop("broken").keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
+    caught = violations.pop("broken", {})
     assert violations == {}
+    assert caught.keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
 
 
 @pytest.mark.timeout(1200)
