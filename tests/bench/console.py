@@ -14,7 +14,7 @@ from pathlib import Path
 
 import aiohttp
 from aquifer_standalone.stack import Stack, StackSettings
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.stack.console import Visitor
 
@@ -73,11 +73,25 @@ def _fill(bootstrap):
         created.result()
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "readers"})
     try:
-        consumer.get_watermark_offsets(TopicPartition("wide", _WIDE - 1), timeout=_WAIT_S)
+        _await_leader(consumer, TopicPartition("wide", _WIDE - 1))
         offsets = [TopicPartition("wide", number, 0) for number in range(_WIDE)]
         consumer.commit(offsets=offsets, asynchronous=False)
     finally:
         consumer.close()
+
+
+def _await_leader(consumer, partition):
+    """The broker creates the logs after it has answered CreateTopics."""
+    deadline_s = time.monotonic() + _WAIT_S
+    while True:
+        try:
+            consumer.get_watermark_offsets(partition, timeout=_WAIT_S)
+        except KafkaException:
+            if time.monotonic() > deadline_s:
+                raise
+            time.sleep(1)
+        else:
+            return
 
 
 @asynccontextmanager

@@ -42,7 +42,8 @@ _SINGLE_RECORDS = {"batch.num.messages": 1}
 async def latency():
     # Brokers otherwise trace only a few produces a second.
     with patch.dict(os.environ, OTEL_TRACES_SAMPLER="parentbased_always_on"):
-        return await _latency()
+        async for figures in _latency():
+            yield figures
 
 
 async def _latency():
