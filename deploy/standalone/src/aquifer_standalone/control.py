@@ -81,7 +81,7 @@ def send_request(data_dir: Path, request: Message) -> Message:
 
 
 def _bound(data_dir: Path) -> socket.socket:
-    """It accepts nobody before it listens, by when its mode is set."""
+    """It accepts no connection before it listens, by when its mode is set."""
     (data_dir / _SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     with chdir(data_dir):

@@ -175,7 +175,7 @@ async def _copy(
                 progress.advance(bar, len(batch.records))
                 count = None if count is None else count - len(batch.records)
         except BaseException as error:
-            # After a closed pipe, nobody knows how much of the output was read.
+            # After a closed pipe, it is unknown how much of the output was read.
             if not isinstance(error, BrokenPipeError):
                 with suppress(AquiferError):
                     await commits.commit()

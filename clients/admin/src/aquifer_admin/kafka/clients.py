@@ -34,7 +34,7 @@ def create_client(
         raise InvalidConfigurationError(
             f"the command sets the client property {min(taken)} itself; remove it"
         )
-    # Even at level 0 librdkafka prints fatal errors, which the command reports; nobody reads the queue.
+    # Even at level 0 librdkafka prints fatal errors, which the command reports; the log queue is never read.
     quiet = {} if tuning.keys() & {"debug", "log_level"} else {"log_level": 0, "log.queue": True}
     try:
         return kind({**quiet, **defaults, **tuning, **required})

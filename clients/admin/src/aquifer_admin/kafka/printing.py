@@ -36,7 +36,7 @@ class RecordPrinter:
     """Writes bytes unchanged to a file or pipe, and with escapes to a terminal.
 
     Attributes:
-        is_file: no person or program reads along, so a progress bar disturbs nobody.
+        is_file: the output is a file, so a progress bar cannot mix with it.
     """
 
     def __init__(self, layout: RecordFormat) -> None:

@@ -189,7 +189,7 @@ def _left_out(proposal: Proposal) -> list[str]:
 
 
 def _overruled(snapshot: pb.ClusterSnapshot, proposal: Proposal) -> list[str]:
-    """Somebody may have cancelled or replaced a move meanwhile."""
+    """Another client may have cancelled or replaced a move meanwhile."""
     changed = [
         name
         for topic in snapshot.topics

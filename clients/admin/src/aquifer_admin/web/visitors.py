@@ -1,4 +1,4 @@
-"""Who may see the pages of a secured cluster: whoever has a viewer's or an operator's token."""
+"""Authenticates visitors of a secured cluster's console by a viewer's or an operator's token."""
 
 import hashlib
 import hmac
@@ -45,7 +45,7 @@ class Visitors:
     async def accepts(self, token: str) -> bool:
         """Whether this is the console's own token, or one that the metadata service lets view.
 
-        An outage locks nobody out who was accepted before it.
+        A token that was accepted before an outage stays valid during it.
 
         Raises:
             UnavailableError: the token is new, and the metadata service cannot be asked.
