@@ -17,6 +17,8 @@ class Backend(StrEnum):
     """Kinds of stores."""
 
     S3 = "s3"
+    GCS = "gcs"
+    AZURE = "azure"
     FILESYSTEM = "filesystem"
 
 
@@ -83,6 +85,53 @@ class S3Settings(Group):
         if self.secure and self.endpoint.startswith("http://"):
             raise ValueError("secure contradicts an endpoint that begins with http://")
         return self
+
+
+class CloudSettings(Group):
+    """What the stores of Google and Azure have in common."""
+
+    connections: PositiveInt = 32
+    """Maximum concurrent requests; read-ahead uses at most half."""
+    hedge_ratio: float = Field(default=0.04, ge=0, le=1)
+    """Maximum fraction of GETs that are sent again because their response is late; 0 disables hedging."""
+    connect_timeout_s: PositiveFloat = 5.0
+    """Connection timeout."""
+    read_timeout_s: PositiveFloat = 30.0
+    """Inactivity timeout of a request; an upload must send 256 KiB within it."""
+    retry_timeout_s: PositiveFloat = 20.0
+    """How long a request is retried while the store is unavailable."""
+
+
+class GcsSettings(CloudSettings):
+    """Google Cloud Storage."""
+
+    bucket: str = ""
+    """Bucket for the segments, which must exist; required."""
+    endpoint: str | None = None
+    """URL of a private endpoint or an emulator; unset: Google's."""
+    credentials_file: Path | None = None
+    """JSON key of a service account, or a configuration of workload identity federation; unset: Application Default Credentials."""
+    anonymous: bool = False
+    """Sends no credentials and looks for none, for an emulator. Required with an http:// endpoint."""
+
+
+class AzureSettings(CloudSettings):
+    """Azure Blob Storage."""
+
+    account: str = ""
+    """Name of the storage account; required, unless the connection string has it."""
+    container: str = "aquifer"
+    """Container for the segments."""
+    endpoint: str | None = None
+    """URL of the account's Blob service; unset: `https://ACCOUNT.blob.core.windows.net`."""
+    account_key: SecretStr | None = None
+    """Shared key of the account. Without a key, SAS token or connection string, `DefaultAzureCredential` finds a workload identity, managed identity or service principal."""
+    sas_token: SecretStr | None = None
+    """Shared access signature with the permissions read, write, delete and list."""
+    connection_string: SecretStr | None = None
+    """Connection string, in place of the account, endpoint and key."""
+    create_container: bool = True
+    """Creates the container when it is missing."""
 
 
 class FilesystemSettings(Group):
@@ -214,6 +263,10 @@ class StorageSettings(ServiceSettings):
     """The metadata service that describes this store."""
     s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful
     """The S3 store."""
+    gcs: GcsSettings = GcsSettings()
+    """Google Cloud Storage."""
+    azure: AzureSettings = AzureSettings()
+    """Azure Blob Storage."""
     filesystem: FilesystemSettings = FilesystemSettings()
     """The filesystem store."""
     copying: CopySettings = CopySettings()
