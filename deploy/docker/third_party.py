@@ -12,7 +12,7 @@ _OURS = "aquifer-"
 
 
 def third_party(members: list[Path]) -> list[str]:
-    """Requirements of members that no member satisfies, sorted.
+    """Requirements of members and of their extras that no member satisfies, sorted.
 
     Raises:
         ValueError: a member needs another member that is not given.
@@ -20,6 +20,8 @@ def third_party(members: list[Path]) -> list[str]:
     projects = [tomllib.loads((each / "pyproject.toml").read_text())["project"] for each in members]
     names = {project["name"] for project in projects}
     needed = {text for project in projects for text in project["dependencies"]}
+    for project in projects:
+        needed.update(*project.get("optional-dependencies", {}).values())
     ours = {text for text in needed if text.startswith(_OURS)}
     missing = {re.split(r"[ \[<>=!~;]", text)[0] for text in ours} - names
     if missing:

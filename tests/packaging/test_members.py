@@ -57,7 +57,9 @@ def test_everything_that_a_member_declares_is_imported(name: str) -> None:
 
 def test_every_member_is_installed_together_with_the_others() -> None:
     lines = (ROOT / "requirements-dev.txt").read_text().splitlines()
-    listed = {line.removeprefix("-e ./") for line in lines if line.startswith("-e ")}
+    listed = {
+        line.removeprefix("-e ./").partition("[")[0] for line in lines if line.startswith("-e ")
+    }
     assert listed == {member.folder for member in members().values()}
 
 
