@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 import structlog
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import (
@@ -23,8 +23,11 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+from pydantic import SecretStr
 
 from aquifer_storage import __version__
+from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
+from aquifer_storage.adapters.cloud.store import CloudObjectStore
 from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
@@ -60,13 +63,15 @@ from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.servicer.journal_mirror import JournalMirrorServicer
 from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
-from aquifer_storage.settings import Backend, S3Settings, StorageSettings
+from aquifer_storage.settings import PREFIX, Backend, CloudSettings, S3Settings, StorageSettings
 
 logger = structlog.get_logger(__name__)
 
 _STARTUP_CHECK_S: Final = 10.0
 _COPY: Final = "/aquifer.storage.v1.RemoteStorageService/CopyLogSegmentData"
 _SWEEP_DEADLINE_S: Final = 3600.0
+
+Store: TypeAlias = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
 
 
 async def serve(settings: StorageSettings) -> None:
@@ -116,8 +121,8 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             held_chunks=disk_cache(settings),
             limits=limits,
             identity=identity,
-            speed=backend.speed if isinstance(backend, S3ObjectStore) else None,
-            claim_uploads=isinstance(backend, S3ObjectStore),
+            speed=None if isinstance(backend, FilesystemObjectStore) else backend.speed,
+            claim_uploads=not isinstance(backend, FilesystemObjectStore),
         )
         stack.push_async_callback(storage.close)
         if metadata is not None and identity is not None:
@@ -179,8 +184,17 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         yield await stack.enter_async_context(server)
 
 
-def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectStore:
+def object_store(settings: StorageSettings) -> Store:
     """The configured object store."""
+    for backend, group in ((Backend.GCS, settings.gcs), (Backend.AZURE, settings.azure)):
+        if group != type(group)() and settings.backend is not backend:
+            logger.warning("store_settings_not_used", needs=f"{PREFIX}BACKEND={backend}")
+    if settings.backend is Backend.GCS:
+        return CloudObjectStore(GcsOptions(key_prefix=settings.key_prefix, **_values(settings.gcs)))
+    if settings.backend is Backend.AZURE:
+        return CloudObjectStore(
+            AzureOptions(key_prefix=settings.key_prefix, **_values(settings.azure))
+        )
     if settings.backend is Backend.FILESYSTEM:
         return FilesystemObjectStore(settings.filesystem.root)
     options = s3_options(settings.s3, settings.key_prefix)
@@ -188,10 +202,21 @@ def object_store(settings: StorageSettings) -> S3ObjectStore | FilesystemObjectS
     return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
 
 
+def _values(settings: CloudSettings) -> dict[str, Any]:
+    return {
+        name: value.get_secret_value() if isinstance(value, SecretStr) else value
+        for name, value in settings
+    }
+
+
 def store_location(settings: StorageSettings) -> str:
     """Where the store is. The endpoint is left out: replicas may reach one bucket by different addresses."""
     if settings.backend is Backend.FILESYSTEM:
         return f"file://{settings.filesystem.root.absolute()}/{settings.key_prefix}"
+    if settings.backend is Backend.GCS:
+        return f"gs://{settings.gcs.bucket}/{settings.key_prefix}"
+    if settings.backend is Backend.AZURE:
+        return f"az://{settings.azure.container}/{settings.key_prefix}"
     return f"s3://{settings.s3.bucket}/{settings.key_prefix}"
 
 
@@ -260,13 +285,13 @@ def _guarded(
 
 def upload_sweeping(
     settings: StorageSettings,
-    objects: S3ObjectStore | FilesystemObjectStore,
+    objects: Store,
     identity: StoreIdentity | None,
 ) -> SupervisedLoop:
     """The loop that aborts the uploads of crashed processes."""
     copying = settings.copying
     sweep: Callable[[], Awaitable[int]]
-    if isinstance(objects, S3ObjectStore):
+    if not isinstance(objects, FilesystemObjectStore):
         claims = UploadClaims(objects, settings.key_prefix)
         sweep = UploadSweeper(claims, objects, older_than_s=copying.sweep_uploads_after_s).sweep
     else:
@@ -281,7 +306,7 @@ def upload_sweeping(
 
 def leftover_sweeping(
     settings: StorageSettings,
-    objects: S3ObjectStore | FilesystemObjectStore,
+    objects: Store,
     limits: WorkLimits,
     identity: StoreIdentity | None = None,
     metadata: MetadataView | None = None,

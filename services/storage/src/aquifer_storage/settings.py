@@ -90,6 +90,8 @@ class S3Settings(Group):
 class CloudSettings(Group):
     """What the stores of Google and Azure have in common."""
 
+    ca_file: Path | None = None
+    """PEM CA certificates to trust for the store, reloaded on change; unset: certifi's roots."""
     connections: PositiveInt = 32
     """Maximum concurrent requests; read-ahead uses at most half."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)

@@ -1,0 +1,192 @@
+"""Azure Blob Storage through Microsoft's library."""
+
+import base64
+import hashlib
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.formats.batches.checksum import Buffer
+from azure.core import MatchConditions
+from azure.core.credentials import AzureNamedKeyCredential, AzureSasCredential
+from azure.core.exceptions import AzureError, ClientAuthenticationError, ResourceExistsError
+from azure.core.pipeline.transport import HttpRequest, RequestsTransport
+from azure.identity import DefaultAzureCredential
+from azure.storage.blob import BlobBlock, ContainerClient
+from requests import Response, Session
+
+from aquifer_storage.adapters.cloud.client import (
+    ABSENT,
+    STAMP,
+    CloudClient,
+    ObjectHead,
+    ObjectsPage,
+)
+from aquifer_storage.adapters.cloud.errors import (
+    CREDENTIALS,
+    AnswerError,
+    MissingBucketError,
+    refused,
+    translated,
+    unavailable,
+)
+from aquifer_storage.adapters.cloud.options import AzureOptions
+from aquifer_storage.adapters.cloud.session import configure_session
+from aquifer_storage.domain.ports import ObjectInfo
+
+_API_VERSION: Final = "2025-01-05"
+"""The library's default is newer than Azurite, and at times than some regions."""
+_MAX_SINGLE_PUT_BYTES: Final = 5000 << 20
+
+
+class AzureClient(CloudClient):
+    """Objects are block blobs, and parts their uncommitted blocks.
+
+    Raises:
+        InvalidConfigurationError: the connection string or the identity's variables are invalid.
+    """
+
+    backend = "azure"
+    _VERSION_HEADER = "etag"
+
+    def __init__(self, options: AzureOptions) -> None:
+        super().__init__(options)
+        logging.getLogger("azure").setLevel(logging.WARNING)  # it logs every request as INFO
+        self._may_create = options.create_container
+        self._identity: DefaultAzureCredential | None = None
+        self._session = Session()
+        configure_session(self._session, options)
+        self._timeouts: dict[str, Any] = {
+            "connection_timeout": options.connect_timeout_s,
+            "read_timeout": options.read_timeout_s,
+        }
+        self.library = self._container(options)
+
+    def write(
+        self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
+    ) -> None:
+        condition: dict[str, Any] = {"overwrite": instead_of != ABSENT}
+        if instead_of not in (None, ABSENT):
+            condition |= {"etag": instead_of, "match_condition": MatchConditions.IfNotModified}
+        self.library.get_blob_client(key).upload_blob(
+            bytes(data),
+            metadata=STAMP,
+            headers=_checksum(data if summed is None else summed),
+            **condition,
+        )
+
+    def put_part(self, key: str, part_key: str, data: Buffer) -> None:
+        self.library.get_blob_client(key).stage_block(
+            _block_id(part_key), bytes(data), headers=_checksum(data)
+        )
+
+    def join(self, key: str, part_keys: Sequence[str]) -> None:
+        self.library.get_blob_client(key).commit_block_list(
+            [BlobBlock(_block_id(each)) for each in part_keys],
+            metadata=STAMP,
+            match_condition=MatchConditions.IfMissing,
+        )
+
+    def head(self, key: str) -> ObjectHead:
+        found = self.library.get_blob_client(key).get_blob_properties()
+        is_stamped = STAMP.items() <= (found.metadata or {}).items()
+        return ObjectHead(size_bytes=found.size, is_stamped=is_stamped)
+
+    def remove(self, key: str) -> None:
+        self.library.delete_blob(key)
+
+    def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
+        pages: Any = self.library.list_blobs(prefix or None, results_per_page=size).by_page(token)
+        objects = [
+            ObjectInfo(
+                key=blob.name,
+                size_bytes=blob.size,
+                modified_ms=int(blob.last_modified.timestamp() * 1000),
+            )
+            for blob in next(pages)
+        ]
+        return ObjectsPage(objects=objects, next_token=pages.continuation_token)
+
+    def keeps_versions(self, key: str) -> bool:
+        return bool(self.library.get_blob_client(key).get_blob_properties().version_id)
+
+    def check(self) -> None:
+        """Creates the container if configured to."""
+        try:
+            super().check()
+        except MissingBucketError:
+            if not self._may_create:
+                raise
+            with suppress(ResourceExistsError):  # another process was faster
+                self.library.create_container()
+            super().check()
+
+    def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
+        what = f"{operation} of {key or 'the container'}"
+        if isinstance(error, ClientAuthenticationError):
+            return refused(f"{CREDENTIALS}; {what}: {error}")
+        if not isinstance(error, AzureError):
+            return translated(error, what)
+        if (response := getattr(error, "response", None)) is None:
+            return unavailable(f"{what}: the object store is unreachable: {error}")
+        code = response.headers.get("x-ms-error-code", "")
+        return translated(AnswerError(response.status_code, code, error.message), what)
+
+    def close(self) -> None:
+        self._session.close()
+        if self._identity is not None:
+            self._identity.close()
+
+    def _download(self, key: str, byte_range: str | None) -> Response:
+        headers = {"x-ms-version": _API_VERSION, "Accept-Encoding": "identity"}
+        if byte_range is not None:
+            headers["x-ms-range"] = byte_range
+        request = HttpRequest("GET", self.library.get_blob_client(key).url, headers=headers)
+        # The library has no public way to send a request with its signature.
+        answer: Any = self.library._pipeline.run(request, stream=True).http_response
+        response: Response = answer.internal_response
+        return response
+
+    def _container(self, options: AzureOptions) -> ContainerClient:
+        common: dict[str, Any] = {
+            "api_version": _API_VERSION,
+            "max_single_put_size": _MAX_SINGLE_PUT_BYTES,
+            "retry_total": 0,
+            "transport": RequestsTransport(
+                session=self._session, session_owner=False, **self._timeouts
+            ),
+        }
+        if not options.connection_string:
+            url = options.endpoint or f"https://{options.account}.blob.core.windows.net"
+            return ContainerClient(url, options.container, self._credential(options), **common)
+        try:
+            return ContainerClient.from_connection_string(
+                options.connection_string.strip(), options.container, **common
+            )
+        except ValueError:
+            raise InvalidConfigurationError(
+                "AQUIFER_STORAGE_AZURE__CONNECTION_STRING is invalid; copy it from the account's access keys"
+            ) from None
+
+    def _credential(self, options: AzureOptions) -> Any:
+        if options.account_key:
+            return AzureNamedKeyCredential(options.account, options.account_key.strip())
+        if options.sas_token:
+            return AzureSasCredential(options.sas_token.strip())
+        try:
+            self._identity = DefaultAzureCredential(**self._timeouts)
+        except ValueError as error:
+            raise InvalidConfigurationError(f"correct the AZURE_* variables: {error}") from None
+        return self._identity
+
+
+def _block_id(part_key: str) -> str:
+    """All ids of a blob must have one length, of at most 64 bytes."""
+    return hashlib.sha256(part_key.encode()).hexdigest()[:48]
+
+
+def _checksum(data: Buffer) -> dict[str, str]:
+    digest = hashlib.md5(data, usedforsecurity=False).digest()
+    return {"Content-MD5": base64.b64encode(digest).decode()}

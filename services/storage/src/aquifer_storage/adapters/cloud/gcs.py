@@ -1,0 +1,233 @@
+"""Google Cloud Storage through Google's library, which uses the JSON API."""
+
+import base64
+import io
+import json
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
+from google.api_core.exceptions import GoogleAPICallError
+from google.auth import default as default_credentials
+from google.auth.credentials import AnonymousCredentials
+from google.auth.exceptions import GoogleAuthError, TransportError
+from google.auth.identity_pool import Credentials as FederatedCredentials
+from google.auth.transport.requests import AuthorizedSession
+from google.cloud.storage import Client
+from google.oauth2.service_account import Credentials as ServiceAccountCredentials
+from requests import Response
+
+from aquifer_storage.adapters.cloud.client import (
+    ABSENT,
+    CONTENT_TYPE,
+    STAMP,
+    CloudClient,
+    ObjectHead,
+    ObjectsPage,
+)
+from aquifer_storage.adapters.cloud.errors import (
+    CREDENTIALS,
+    AnswerError,
+    MissingBucketError,
+    refused,
+    translated,
+    unavailable,
+)
+from aquifer_storage.adapters.cloud.options import GcsOptions
+from aquifer_storage.adapters.cloud.session import configure_session
+from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
+from aquifer_storage.domain.ports import ObjectInfo
+
+_ENDPOINT: Final = "https://storage.googleapis.com"
+_SCOPES: Final = ("https://www.googleapis.com/auth/devstorage.read_write",)
+_COMPOSED_AT_ONCE: Final = 32
+"""Google's limit."""
+
+
+class GcsClient(CloudClient):
+    """Parts are objects of their own, which `join` composes.
+
+    Raises:
+        InvalidConfigurationError: there are no usable credentials.
+    """
+
+    backend = "gcs"
+    _VERSION_HEADER = "x-goog-generation"
+
+    def __init__(self, options: GcsOptions) -> None:
+        super().__init__(options)
+        # Otherwise the library looks the bucket up in a thread of its own after every 404.
+        os.environ.setdefault("DISABLE_GCS_PYTHON_CLIENT_OTEL_BUCKET_METADATA", "true")
+        self._endpoint = (options.endpoint or _ENDPOINT).rstrip("/")
+        self._timeout = (options.connect_timeout_s, options.read_timeout_s)
+        self._once = {"timeout": self._timeout, "retry": None}
+        try:
+            credentials = _credentials(options)
+            self._session = AuthorizedSession(credentials)
+            self.library = Client(
+                project=None,
+                credentials=credentials,
+                client_options={"api_endpoint": self._endpoint},
+                _http=self._session,
+            )
+        except (GoogleAuthError, ValueError) as error:
+            raise InvalidConfigurationError(
+                "Google's credentials cannot be used; attach a service account, or set"
+                f" AQUIFER_STORAGE_GCS__CREDENTIALS_FILE: {' '.join(str(error).split())}"
+            ) from None
+        configure_session(self._session, options)
+        self._bucket = self.library.bucket(options.bucket)
+
+    def write(
+        self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
+    ) -> None:
+        blob, checksum = self._new_blob(key), _crc32c(data if summed is None else summed)
+        # Declared, so that the store verifies it. The library's own check would delete the object afterwards.
+        blob.crc32c = checksum
+        blob.upload_from_file(
+            io.BytesIO(bytes(data)),
+            size=len(data),
+            if_generation_match=None if instead_of is None else int(instead_of),
+            checksum=None,
+            **self._once,
+        )
+        if summed is None and blob.crc32c != checksum:
+            raise unavailable(f"the store has {key} with CRC-32C {blob.crc32c}, not {checksum}")
+
+    def put_part(self, key: str, part_key: str, data: Buffer) -> None:
+        self.write(part_key, data)
+
+    def join(self, key: str, part_keys: Sequence[str]) -> None:
+        # Google obeys the condition below, but fake-gcs-server does not.
+        if self._bucket.blob(key).exists(**self._once):
+            raise PreconditionFailedByStoreError(f"{key} exists")
+        while len(part_keys) > _COMPOSED_AT_ONCE:
+            starts = range(0, len(part_keys), _COMPOSED_AT_ONCE)
+            groups = [part_keys[start : start + _COMPOSED_AT_ONCE] for start in starts]
+            part_keys = [self._compose(f"{group[0]}-joined", group, None) for group in groups]
+        self._compose(key, part_keys, int(ABSENT))
+
+    def head(self, key: str) -> ObjectHead:
+        blob = self._bucket.blob(key)
+        blob.reload(**self._once)
+        is_stamped = STAMP.items() <= (blob.metadata or {}).items()
+        return ObjectHead(size_bytes=blob.size or 0, is_stamped=is_stamped)
+
+    def remove(self, key: str) -> None:
+        self._bucket.delete_blob(key, **self._once)
+
+    def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
+        listing = self.library.list_blobs(
+            self._bucket,
+            prefix=prefix,
+            page_token=token,
+            page_size=size,
+            fields="items(name,size,updated),nextPageToken",
+            **self._once,
+        )
+        objects = [
+            ObjectInfo(
+                key=blob.name,
+                size_bytes=blob.size or 0,
+                modified_ms=int(blob.updated.timestamp() * 1000),
+            )
+            for blob in next(listing.pages)
+        ]
+        return ObjectsPage(objects=objects, next_token=listing.next_page_token)
+
+    def keeps_versions(self, key: str) -> bool:
+        """Tries it on another object, since the roles for objects may not read the bucket's settings."""
+        trial = f"{key}-deleted"
+        self.write(trial, b"")
+        self.remove(trial)
+        kept = list(
+            self.library.list_blobs(self._bucket, prefix=trial, versions=True, **self._once)
+        )
+        for version in kept:
+            version.delete(**self._once)
+        return bool(kept)
+
+    def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
+        """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""
+        what = f"{operation} of {key or 'the bucket'}"
+        found = _translated(error, what)
+        if not isinstance(found, MissingBucketError) or operation == "list_objects":
+            return found
+        try:
+            self.list_page(self._probe_key, None, 1)
+        except Exception as other:
+            return _translated(other, what)
+        if operation in ("put_object", "upload_part"):
+            return unavailable(f"{what}: the store has lost the session of the upload")
+        return RemoteResourceNotFoundError(f"{what}: the object does not exist")
+
+    def close(self) -> None:
+        self._session.close()
+
+    def _download(self, key: str, byte_range: str | None) -> Response:
+        response: Response = self._session.get(
+            f"{self._endpoint}/download/storage/v1{self._bucket.blob(key).path}?alt=media",
+            headers={
+                "Accept-Encoding": "identity",
+                **({"Range": byte_range} if byte_range else {}),
+            },
+            stream=True,
+            allow_redirects=False,
+            timeout=self._timeout,
+        )
+        return response
+
+    def _new_blob(self, key: str) -> Any:
+        blob = self._bucket.blob(key)
+        blob.metadata, blob.content_type = STAMP, CONTENT_TYPE
+        return blob
+
+    def _compose(self, key: str, source_keys: Sequence[str], generation: int | None) -> str:
+        sources = [self._bucket.blob(each) for each in source_keys]
+        self._new_blob(key).compose(sources, if_generation_match=generation, **self._once)
+        return key
+
+
+def _translated(error: Exception, what: str) -> AquiferError:
+    if isinstance(error, GoogleAPICallError) and error.response is not None:
+        return translated(AnswerError(error.response.status_code, "", error.response.text), what)
+    if isinstance(error, GoogleAuthError):
+        if isinstance(error, TransportError) or error.retryable:
+            return unavailable(f"{what}: no access token was received: {error}")
+        return refused(f"{CREDENTIALS}; {what}: {error}")
+    return translated(error, what)
+
+
+def _credentials(options: GcsOptions) -> Any:
+    if options.anonymous:
+        return AnonymousCredentials()
+    if options.credentials_file is not None:
+        return _file_credentials(options.credentials_file)
+    return default_credentials(scopes=_SCOPES)[0]
+
+
+def _file_credentials(path: Path) -> Any:
+    """The error never quotes the file."""
+    try:
+        info = json.loads(path.read_bytes())
+        if info["type"] == "external_account":
+            # Impersonating a service account needs the wider scope.
+            scopes = ["https://www.googleapis.com/auth/cloud-platform"]
+            return FederatedCredentials.from_info(info, scopes=scopes)
+        return ServiceAccountCredentials.from_service_account_info(info, scopes=_SCOPES)
+    except OSError as error:
+        problem = f"cannot be read: {error.strerror}"
+    except (GoogleAuthError, ValueError, KeyError, TypeError, AttributeError):
+        problem = (
+            "is neither a service account's key nor a configuration of workload identity federation"
+        )
+    raise InvalidConfigurationError(
+        f"{path} {problem}; correct AQUIFER_STORAGE_GCS__CREDENTIALS_FILE, or remove it"
+    )
+
+
+def _crc32c(data: Buffer) -> str:
+    return base64.b64encode(crc32c(data).to_bytes(4, "big")).decode()

@@ -1,0 +1,138 @@
+"""Multipart uploads on stores that have no such resource.
+
+An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open while its marker exists, so any process can find it and
+abort it. Google's parts are objects in that folder. Azure's are uncommitted blocks, which the service itself drops after a week.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from typing import Final, Protocol, TypeVar
+from uuid import uuid4
+
+import structlog
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.checksum import Buffer
+
+from aquifer_storage.adapters.cloud.client import CloudClient
+from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError, UploadGoneError
+from aquifer_storage.domain.object_key import INTERNAL_FOLDER
+from aquifer_storage.domain.ports import ObjectStore
+
+logger = structlog.get_logger(__name__)
+
+_T = TypeVar("_T")
+
+_MARKER: Final = "open"
+"""Holds the key of the object."""
+
+
+class CloudRequests(ObjectStore, Protocol):
+    """A store that also passes requests to its client."""
+
+    async def request(
+        self, operation: str, key: str, call: Callable[[CloudClient], _T], sent_bytes: int = 0
+    ) -> _T:
+        """Make a request, with retries until the timeout."""
+        ...
+
+
+class CloudUpload:
+    """One upload; implements `domain.ports.ObjectUpload`."""
+
+    def __init__(self, store: CloudRequests, key: str, folder: str) -> None:
+        self._store = store
+        self._key = key
+        self._folder = folder
+        self._part_keys: dict[int, str] = {}
+
+    async def put_part(self, number: int, data: Buffer) -> None:
+        part_key = f"{self._folder}{number:05}"
+        await self._store.request(
+            "upload_part",
+            self._key,
+            lambda client: client.put_part(self._key, part_key, data),
+            len(data),
+        )
+        # After the write, so that either this call or the abort sees the part.
+        if not await self._is_open():
+            await self._store.delete([part_key])
+            raise self._gone()
+        self._part_keys[number] = part_key
+
+    async def complete(self) -> bool:
+        if not await self._is_open():
+            raise self._gone()
+        is_made = await self._join()
+        try:
+            await self.abort()
+        except AquiferError as error:  # the sweep of uploads finishes it
+            logger.warning("upload_parts_left", key=self._key, error=error.message)
+        return is_made
+
+    async def abort(self) -> None:
+        await self._store.delete([self._folder + _MARKER])
+        keys = [found.key async for found in self._store.list_objects(self._folder)]
+        await _delete_together(self._store, keys)
+
+    async def _join(self) -> bool:
+        part_keys = [self._part_keys[number] for number in sorted(self._part_keys)]
+        try:
+            await self._store.request(
+                "complete_upload", self._key, lambda client: client.join(self._key, part_keys)
+            )
+        except PreconditionFailedByStoreError:
+            return False
+        except (UploadGoneError, RemoteResourceNotFoundError):
+            if await self._store.size_bytes(self._key) is None:
+                raise self._gone() from None
+            return False
+        return True
+
+    async def _is_open(self) -> bool:
+        return await self._store.size_bytes(self._folder + _MARKER) is not None
+
+    def _gone(self) -> UploadGoneError:
+        return UploadGoneError(f"the upload of {self._key} was aborted")
+
+
+class CloudUploads:
+    """The uploads below one key prefix."""
+
+    def __init__(self, store: CloudRequests, key_prefix: str) -> None:
+        self._store = store
+        self._root = f"{key_prefix}{INTERNAL_FOLDER}parts/"
+
+    async def start(self, key: str) -> CloudUpload:
+        folder = f"{self._folder_of(key)}{uuid4().hex}/"
+        await self._store.put(folder + _MARKER, key.encode())
+        return CloudUpload(self._store, key, folder)
+
+    async def abort(self, key: str) -> int:
+        """Abort all unfinished uploads of a key; return the count."""
+        listed = self._store.list_objects(self._folder_of(key))
+        folders = {found.key.rpartition("/")[0] + "/" async for found in listed}
+        for folder in folders:
+            await CloudUpload(self._store, key, folder).abort()
+        return len(folders)
+
+    async def keys(self, prefix: str) -> AsyncIterator[str]:
+        """Keys under a prefix that have an open upload."""
+        async for found in self._store.list_objects(self._root):
+            key = None
+            if found.key.endswith(f"/{_MARKER}"):
+                with suppress(RemoteResourceNotFoundError):  # it has just ended
+                    key = (await self._store.get(found.key)).decode(errors="replace")
+            if key is not None and key.startswith(prefix):
+                yield key
+
+    def _folder_of(self, key: str) -> str:
+        return f"{self._root}{hashlib.sha256(key.encode()).hexdigest()}/"
+
+
+async def _delete_together(store: ObjectStore, keys: Sequence[str]) -> None:
+    deletions = (store.delete([key]) for key in keys)
+    for outcome in await asyncio.gather(*deletions, return_exceptions=True):
+        if outcome is not None:
+            raise outcome

@@ -1,0 +1,214 @@
+"""Requests to a store over HTTP: threads, limits, retries, hedging and streaming reads."""
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import ExitStack, aclosing
+from functools import partial
+from typing import Generic, NamedTuple, Protocol, TypeVar
+
+from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
+from aquifer_core.ports import Clock
+from aquifer_core.runtime.clock import SystemClock
+from urllib3 import BaseHTTPResponse
+
+from aquifer_storage.adapters.request_record import RequestRecord, RequestTotals
+from aquifer_storage.adapters.s3.client import read_piece, release
+from aquifer_storage.adapters.s3.errors import PastEndError
+from aquifer_storage.adapters.s3.hedging import Hedger, ResponseTimer
+from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
+from aquifer_storage.adapters.worker_threads import WorkerThreads
+from aquifer_storage.domain.store_speed import StoreSpeed
+
+
+class BlockingClient(Protocol):
+    """Makes each request once, in the calling thread."""
+
+    def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
+        """Read a range; empty if it starts past the end."""
+        ...
+
+    def open(self, key: str, position: int, length_bytes: int | None) -> BaseHTTPResponse:
+        """Begin to read a range; the response's connection must be released."""
+        ...
+
+    def remove(self, key: str) -> None: ...
+
+    def close(self) -> None: ...
+
+
+_C = TypeVar("_C", bound=BlockingClient)
+_T = TypeVar("_T")
+
+
+class _OpenResponse(NamedTuple):
+    body: BaseHTTPResponse
+    record: RequestRecord
+    resources: ExitStack
+
+
+class HttpObjectStore(ABC, Generic[_C]):
+    """The part of `domain.ports.ObjectStore` that does not depend on the store's API.
+
+    Wait for a connection here, not in a thread that its holder may need. Streaming reads hold a
+    connection at their reader's pace, so they get at most three quarters of the pool.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        client: _C,
+        *,
+        connections: int,
+        hedge_ratio: float,
+        retry_timeout_s: float,
+        clock: Clock | None,
+    ) -> None:
+        self._client = client
+        self._clock = clock or SystemClock()
+        self._retry_timeout_s = retry_timeout_s
+        self._limits = RequestLimits(
+            name, most=connections, stall_timeout_s=retry_timeout_s, clock=self._clock
+        )
+        self._connections = asyncio.Semaphore(connections)
+        self._read_connections = asyncio.Semaphore(max(1, connections * 3 // 4))
+        self._threads = WorkerThreads(connections, name)
+        self.speed = StoreSpeed(connections)
+        self._hedger = Hedger(self.speed.latency_s, hedge_ratio)
+        self.totals = RequestTotals(name)
+
+    async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
+        """Read a range of an object."""
+        if length_bytes == 0:
+            return b""
+        return await self._hedger.run(
+            lambda timer: self.request(
+                "get_object", key, lambda client: client.get(key, position, length_bytes, timer)
+            )
+        )
+
+    async def read(
+        self, key: str, position: int, lengths_bytes: Sequence[int]
+    ) -> AsyncGenerator[bytes, None]:
+        """Read adjacent ranges with one request, resuming if it is interrupted."""
+        retries = Retries(self._retry_timeout_s, self._clock)
+        done = 0
+        while done < len(lengths_bytes):
+            credentials = self._credentials()
+            start = position + sum(lengths_bytes[:done])
+            ranges = self._read_once(key, start, lengths_bytes[done:], retries.attempt)
+            try:
+                async with aclosing(ranges):
+                    async for data in ranges:
+                        yield data
+                        done += 1
+            except PastEndError:
+                for _ in lengths_bytes[done:]:
+                    yield b""
+                return
+            except RemoteStorageUnavailableError as error:
+                is_resigned = credentials is not self._credentials()
+                await retries.pause(error, is_resigned=is_resigned)
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """Delete objects, in this order."""
+        for key in keys:
+            await self._delete(key)
+
+    async def close(self) -> None:
+        """Release threads and connections."""
+        await self._limits.close()
+        await self._hedger.close()
+        self._threads.close()
+        self._client.close()
+
+    async def request(
+        self,
+        operation: str,
+        key: str,
+        call: Callable[[_C], _T],
+        sent_bytes: int = 0,
+    ) -> _T:
+        """Make a request in a thread, with retries until the timeout."""
+        retries = Retries(self._retry_timeout_s, self._clock)
+        while True:
+            credentials = self._credentials()
+            try:
+                async with self._limits.of(operation).slot(), self._connections:
+                    with self.totals.record(operation, key, attempt=retries.attempt) as record:
+                        started_s = time.monotonic()
+                        answer = await self._run(operation, key, call)
+                        if operation == "upload_part":
+                            self.speed.uploaded(sent_bytes, time.monotonic() - started_s)
+                        record.sent(sent_bytes)
+                        record.received(len(answer) if isinstance(answer, bytes) else 0)
+                return answer
+            except RemoteStorageUnavailableError as error:
+                is_resigned = credentials is not self._credentials()
+                await retries.pause(error, is_resigned=is_resigned)
+
+    async def _delete(self, key: str) -> None:
+        try:
+            await self.request("delete_object", key, lambda client: client.remove(key))
+        except RemoteResourceNotFoundError:
+            return
+
+    async def _read_once(
+        self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
+    ) -> AsyncGenerator[bytes, None]:
+        """Read ranges with one request."""
+        total_bytes = sum(lengths_bytes)
+        async with self._read_connections:
+            opened = await self._hedger.run(
+                partial(self._open, key, position, total_bytes, attempt),
+                discard=lambda response: response.resources.close(),
+            )
+            body, record, resources = opened
+            started_s, left_bytes = time.monotonic(), total_bytes
+            with resources:
+                try:
+                    for length_bytes in lengths_bytes:
+                        data = await self._run(
+                            "get_object",
+                            key,
+                            lambda _: read_piece(body, length_bytes),  # noqa: B023
+                        )
+                        record.received(len(data))
+                        left_bytes -= len(data)
+                        if not left_bytes:  # the caller need not resume us after the last range
+                            self.speed.downloaded(total_bytes, time.monotonic() - started_s)
+                            resources.close()
+                        yield data
+                except RemoteStorageUnavailableError as error:
+                    self._limits.of("get_object").lower(error)
+                    raise
+
+    async def _open(
+        self, key: str, position: int, size_bytes: int, attempt: int, timer: ResponseTimer
+    ) -> _OpenResponse:
+        """Send a GET. The permit is released when the response starts, since the reader sets the pace from then on."""
+
+        def send(client: _C) -> BaseHTTPResponse:
+            with timer:
+                body = client.open(key, position, size_bytes)
+            resources.callback(release, body)  # here, as a cancelled caller gets no result
+            return body
+
+        with ExitStack() as resources:
+            async with self._limits.of("get_object").slot():
+                await self._connections.acquire()
+                resources.callback(self._connections.release)
+                record = resources.enter_context(
+                    self.totals.record("get_object", key, attempt=attempt)
+                )
+                body = await self._run("get_object", key, send)
+            return _OpenResponse(body, record, resources.pop_all())
+
+    def _credentials(self) -> object:
+        """Changes its identity with the credentials, so that a rejected request is tried with the new ones."""
+        return None
+
+    @abstractmethod
+    async def _run(self, operation: str, key: str, call: Callable[[_C], _T]) -> _T:
+        """Run a call in a thread, and translate its error."""
