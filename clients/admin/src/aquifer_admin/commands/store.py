@@ -35,7 +35,7 @@ async def adopt(
     location: Annotated[
         str,
         typer.Argument(
-            help="s3://BUCKET/PREFIX or file://ROOT/PREFIX, exactly as the storage service printed it."
+            help="Such as s3://BUCKET/PREFIX, exactly as the storage service printed it."
         ),
     ],
 ) -> Report:

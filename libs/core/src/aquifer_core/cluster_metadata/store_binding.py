@@ -9,7 +9,7 @@ class StoreBinding:
 
     Attributes:
         store_id: the id in the store's marker object. Empty if an operator has approved whatever store is at `location`.
-        location: `s3://BUCKET/PREFIX` or `file://ROOT/PREFIX`.
+        location: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file://ROOT/PREFIX`.
     """
 
     store_id: str

@@ -73,7 +73,9 @@ ENDPOINT: Final = Attribute(key="aquifer.endpoint", doc="Address called, host:po
 ATTEMPT: Final = Attribute(key="aquifer.attempt", doc="Attempt of a call, from 1.")
 LOOP: Final = Attribute(key="aquifer.loop", doc="Name of a supervised loop.")
 PROBE: Final = Attribute(key="aquifer.probe", doc="Name of a readiness probe.")
-OBJECT_STORE: Final = Attribute(key="aquifer.object_store", doc="`s3` or `filesystem`.")
+OBJECT_STORE: Final = Attribute(
+    key="aquifer.object_store", doc="`s3`, `gcs`, `azure` or `filesystem`."
+)
 OBJECT_KEY: Final = Attribute(key="aquifer.object_key", doc="Key of the object, or prefix of keys.")
 OPERATION: Final = Attribute(key="aquifer.operation", doc="Operation, for example `get_object`.")
 OUTCOME: Final = Attribute(

@@ -31,7 +31,7 @@ class StoreBinding(_message.Message):
     store_id: _builtins.str
     """The id in the store's marker object. Empty: an operator has approved whatever store is at `location`."""
     location: _builtins.str
-    """`s3://BUCKET/PREFIX` or `file://ROOT/PREFIX`."""
+    """`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file://ROOT/PREFIX`."""
     def __init__(
         self,
         *,

@@ -946,7 +946,7 @@ class GetCapabilitiesResponse(_message.Message):
     max_segment_bytes: _builtins.int
     """Largest `.log` file accepted."""
     backend: _builtins.str
-    """Kind of store: `s3` or `filesystem`."""
+    """Kind of store: `s3`, `gcs`, `azure` or `filesystem`."""
     compression: _builtins.str
     """Compression of new chunks: `none` or `zstd`."""
     encryption: _builtins.str
@@ -956,7 +956,7 @@ class GetCapabilitiesResponse(_message.Message):
     version: _builtins.str
     """Version of the service."""
     location: _builtins.str
-    """The store, as `s3://BUCKET/PREFIX` or `file://ROOT/PREFIX`."""
+    """The store, as `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file://ROOT/PREFIX`."""
     verifies_store: _builtins.bool
     """Whether the service compares its store with the one metadata describes."""
     store_mismatch: _builtins.str

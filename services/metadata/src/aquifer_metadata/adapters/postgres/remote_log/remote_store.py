@@ -124,9 +124,9 @@ class SqlRemoteStore:
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
-        if not binding.location.startswith(("s3://", "file:///")):
+        if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
-                f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX or file://ROOT/PREFIX"
+                f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file://ROOT/PREFIX"
             )
         values = {
             "store_id": binding.store_id,
