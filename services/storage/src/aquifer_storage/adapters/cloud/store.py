@@ -91,10 +91,13 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
         head = await self._head(key)
         return None if head is None else head.is_stamped
 
-    async def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
+    def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
+        return self.list_in_pages(prefix, PAGE_OBJECTS)
+
+    async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
         token: str | None = None
         while True:
-            page = await self._page(prefix, token)
+            page = await self._page(prefix, token, page_objects)
             for found in page.objects:
                 yield found
             if not (token := page.next_token):
@@ -127,9 +130,9 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
         except RemoteResourceNotFoundError:
             return None
 
-    async def _page(self, prefix: str, token: str | None) -> ObjectsPage:
+    async def _page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         return await self.request(
-            "list_objects", prefix, lambda client: client.list_page(prefix, token, PAGE_OBJECTS)
+            "list_objects", prefix, lambda client: client.list_page(prefix, token, size)
         )
 
     async def _run(self, operation: str, key: str, call: Callable[[CloudClient], _T]) -> _T:
