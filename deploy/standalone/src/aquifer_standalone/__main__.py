@@ -84,9 +84,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     demo.add_argument(
         "--store",
-        choices=[Store.EMBEDDED.value, Store.MINIO.value],
+        choices=[each.value for each in Store if each is not Store.EXISTING],
         default=Store.EMBEDDED.value,
-        help="object store to start; minio must be on PATH",
+        help="object store to start; all but embedded must be on PATH",
     )
     demo.add_argument(
         "--metadata",
@@ -193,7 +193,7 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--store",
         choices=[each.value for each in Store],
-        help="minio must be on PATH; existing is set by AQUIFER_STORAGE_S3__* (default: the folder's, or embedded)",
+        help="minio and the emulators must be on PATH; existing is set by AQUIFER_STORAGE_* (default: the folder's, or embedded)",
     )
     parser.add_argument(
         "--database",

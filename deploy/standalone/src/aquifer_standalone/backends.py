@@ -22,10 +22,12 @@ _VARIABLES: Final = {
 
 
 class Store(StrEnum):
-    """SeaweedFS from its wheel, `minio` from PATH, or the store that `AQUIFER_STORAGE_*` names."""
+    """SeaweedFS from its wheel, `minio` or a cloud's emulator from PATH, or the store that `AQUIFER_STORAGE_*` names."""
 
     EMBEDDED = "embedded"
     MINIO = "minio"
+    AZURITE = "azurite"
+    FAKE_GCS = "fake-gcs"
     EXISTING = "existing"
 
 
@@ -66,11 +68,16 @@ def select_backends(data_dir: Path, store: str | None, database: str | None) -> 
                 f"{data_dir} was created with --{option} {getattr(recorded, option)};"
                 f" use another --data folder for --{option} {value}"
             )
-        if value == "existing" and not os.environ.get(variable):
+        if value == "existing" and not os.environ.get(variable) and not _names_cloud(option):
             raise InvalidConfigurationError(f"--{option} existing needs an address; set {variable}")
         if value != "existing" and os.environ.get(variable):
             logger.warning("variable_not_used", variable=variable, needs=f"--{option} existing")
     return selected
+
+
+def _names_cloud(option: str) -> bool:
+    """Google's and Azure's stores need no address."""
+    return option == "store" and os.environ.get("AQUIFER_STORAGE_BACKEND") in ("gcs", "azure")
 
 
 def _recorded(data_dir: Path) -> Backends | None:

@@ -168,7 +168,7 @@ def describe(stack: Stack) -> dict[str, Any]:
     settings = stack.settings
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
     brokers |= {each: stack.address("broker", each - 1) for each in stack.brokers}
-    parts = ("storage", "metadata", "manager", "coordinator", "s3", "postgres")
+    parts = ("storage", "metadata", "manager", "coordinator", "s3", "emulator", "postgres")
     return {
         "pid": os.getpid(),
         "bootstrap_servers": stack.bootstrap,

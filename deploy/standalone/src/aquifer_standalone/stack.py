@@ -20,6 +20,7 @@ from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.channel import connect
 
 from aquifer_standalone.backends import Backends, Database, Store
+from aquifer_standalone.emulators import Azurite, Emulator, FakeGcsServer
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.minio_server import MinioServer
@@ -39,13 +40,18 @@ STATELESS: Final = MappingProxyType({"broker.stateless": "true"})
 _ACCESS_KEY: Final = "aquifer"
 # Longer than draining and sending the last telemetry takes.
 _STOP_GRACE_S: Final = 45.0
-_S3_PORT_COUNTS: Final = {Store.EMBEDDED: S3_PORT_COUNT, Store.MINIO: 1, Store.EXISTING: 0}
+_S3_PORT_COUNTS: Final = {Store.EMBEDDED: S3_PORT_COUNT, Store.MINIO: 1}
+_EMULATORS: Final[Mapping[Store, type[Emulator]]] = {
+    Store.AZURITE: Azurite,
+    Store.FAKE_GCS: FakeGcsServer,
+}
 _FIRST_PORTS: Final = {
     "storage": 7100,
     "metadata": 7200,
     "manager": 7300,
     "broker-log": 7400,
     "s3": 7500,
+    "emulator": 7500,
     "postgres": 7600,
     "broker-internal": 7700,
     "coordinator": 7800,
@@ -117,7 +123,7 @@ class StackSettings:
 class Stack:
     """Owns every process of the suite; an async context manager that returns when all are ready.
 
-    `supervisor` names them postgres, s3, metadata, storage, manager, coordinator, coordinator-2 ..., broker-1 ... and console.
+    `supervisor` names them postgres, s3 or emulator, metadata, storage, manager, coordinator, coordinator-2 ..., broker-1 ... and console.
     """
 
     def __init__(self, settings: StackSettings) -> None:
@@ -132,6 +138,7 @@ class Stack:
         self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
+        self._emulator = self._emulator_server()
         self.kafka = self._kafka_cluster()
         self._write_client_files()
         if self.credentials and self.runs("coordinator"):
@@ -159,7 +166,7 @@ class Stack:
     @property
     def s3(self) -> EmbeddedS3 | MinioServer:
         """The S3 server that this stack runs."""
-        assert self._s3 is not None, "the stack uses an existing store"
+        assert self._s3 is not None, "the stack uses an existing store or an emulator"
         return self._s3
 
     def runs(self, name: str) -> bool:
@@ -167,7 +174,7 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, console, s3, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
+        """`host:port` of a part: storage, metadata, manager, console, s3, emulator, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
     @property
@@ -263,10 +270,16 @@ class Stack:
                 return name
         return None
 
+    def object_sizes(self, prefix: str = "") -> dict[str, int]:
+        """The size of each object under a prefix, in the store that this stack runs. Blocks."""
+        if self._emulator is not None:
+            return self._emulator.sizes(prefix)
+        listing = self.s3.target.client(timeout_s=120).list_objects(BUCKET, prefix, recursive=True)
+        return {str(each.object_name): each.size or 0 for each in listing}
+
     def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
         """The keys under the bucket's WAL prefix: all, or only those of coordinated or of leader-based topics. Blocks."""
-        listing = self.s3.target.client(timeout_s=120).list_objects(BUCKET, "wal/", recursive=True)
-        keys, namespace_end = (str(each.object_name) for each in listing), f"{wal_namespace('')}/"
+        keys, namespace_end = self.object_sizes("wal/"), f"{wal_namespace('')}/"
         return [key for key in keys if coordinated in (None, namespace_end in key)]
 
     def on_these_services(self, settings: KafkaSettings) -> KafkaSettings:
@@ -328,6 +341,10 @@ class Stack:
             self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, ports=ports
         )
 
+    def _emulator_server(self) -> Emulator | None:
+        kind = _EMULATORS.get(self.settings.backends.store)
+        return kind(self._root, bucket=BUCKET, port=self._ports["emulator"][0]) if kind else None
+
     def _backend_spec(self, server: EmbeddedPostgres | EmbeddedS3 | MinioServer) -> ProcessSpec:
         spec = server.spec()
         if self.credentials and isinstance(server, EmbeddedS3):
@@ -342,7 +359,8 @@ class Stack:
                 if server is not None
             ),
             self._service_spec("metadata", ("postgres",), self._metadata_environment()),
-            self._service_spec("storage", ("s3",), self._storage_environment()),
+            *([self._emulator.spec()] if self._emulator else []),
+            self._service_spec("storage", ("s3", "emulator"), self._storage_environment()),
         ]
         if self.settings.brokers:
             needs = ("metadata", "storage")
@@ -426,7 +444,7 @@ class Stack:
 
     def _storage_environment(self) -> dict[str, str]:
         return {
-            **self._s3_environment(),
+            **(self._emulator.storage_environment() if self._emulator else self._s3_environment()),
             "AQUIFER_STORAGE_METADATA__ENDPOINTS": self.address("metadata"),
             **self.settings.storage,
         }
@@ -436,6 +454,7 @@ class Stack:
             return {}
         target = self._s3.target
         return {
+            "AQUIFER_STORAGE_BACKEND": "s3",
             "AQUIFER_STORAGE_S3__ENDPOINT": target.endpoint,
             "AQUIFER_STORAGE_S3__ACCESS_KEY": target.access_key,
             "AQUIFER_STORAGE_S3__SECRET_KEY": target.secret_key,
@@ -534,7 +553,8 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "manager": min(1, settings.brokers),
         "coordinator": settings.coordinators if settings.brokers else 0,
         "broker-log": settings.brokers,
-        "s3": _S3_PORT_COUNTS[settings.backends.store],
+        "s3": _S3_PORT_COUNTS.get(settings.backends.store, 0),
+        "emulator": int(settings.backends.store in _EMULATORS),
         "postgres": int(settings.backends.database is Database.EMBEDDED),
         "broker-internal": settings.brokers if settings.secure else 0,
         "broker": settings.brokers,

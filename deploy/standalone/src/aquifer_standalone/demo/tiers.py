@@ -14,11 +14,10 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream
 from rich.table import Table
 
-from aquifer_standalone.stack import BUCKET, Stack
+from aquifer_standalone.stack import Stack
 
 _POLL_S = 0.3
 _CALL_S = 10.0
-_STORE_S = 30.0
 _MIB = 1024 * 1024
 
 
@@ -73,11 +72,10 @@ class TierWatch(ABC):
     def stored(self) -> dict[int, tuple[int, int]]:
         """Partition -> (bytes, objects) in the bucket."""
         found: dict[int, tuple[int, int]] = {}
-        client = self._suite.s3.target.client(timeout_s=_STORE_S)
-        for item in client.list_objects(BUCKET, prefix=f"{self._topic}-", recursive=True):
-            partition = int((item.object_name or "").split("/")[1])
+        for key, size_bytes in self._suite.object_sizes(f"{self._topic}-").items():
+            partition = int(key.split("/")[1])
             size, count = found.get(partition, (0, 0))
-            found[partition] = (size + (item.size or 0), count + 1)
+            found[partition] = (size + size_bytes, count + 1)
         return found
 
 

@@ -6,6 +6,7 @@ from rich.tree import Tree
 from aquifer_standalone.trace_collector import Span, Trace, TraceCollector
 
 _SHOWN_ATTRIBUTES = ("aquifer.topic", "aquifer.partition", "aquifer.fetch_offset", "aquifer.bytes")
+_STORE_SPANS = ("s3.", "gcs.", "azure.")
 _MAX_STATEMENT = 60
 _DEADLINE_S = 60.0
 
@@ -32,13 +33,13 @@ def _is_plugin_fetch(trace: Trace) -> bool:
     roots = trace.roots()
     if len(roots) != 1 or "kafka" not in roots[0].service or "etch" not in roots[0].name:
         return False
-    return any(span.name.startswith("s3.") for span in trace.spans.values())
+    return any(span.name.startswith(_STORE_SPANS) for span in trace.spans.values())
 
 
 def _is_whole_cold_fetch(trace: Trace) -> bool:
     if [root.name for root in trace.roots()] != ["remote read"]:
         return False
-    reaches_store = any(span.name.startswith("s3.") for span in trace.spans.values())
+    reaches_store = any(span.name.startswith(_STORE_SPANS) for span in trace.spans.values())
     return reaches_store and "aquifer-manager" in trace.services()
 
 
