@@ -62,7 +62,7 @@ class AzureClient(CloudClient):
             "connection_timeout": options.connect_timeout_s,
             "read_timeout": options.read_timeout_s,
         }
-        self.library = self._container(options)
+        self._library = self._container(options)
 
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
@@ -70,7 +70,7 @@ class AzureClient(CloudClient):
         condition: dict[str, Any] = {"overwrite": instead_of != ABSENT}
         if instead_of not in (None, ABSENT):
             condition |= {"etag": instead_of, "match_condition": MatchConditions.IfNotModified}
-        self.library.get_blob_client(key).upload_blob(
+        self._library.get_blob_client(key).upload_blob(
             bytes(data),
             metadata=STAMP,
             headers=_checksum(data if summed is None else summed),
@@ -78,27 +78,27 @@ class AzureClient(CloudClient):
         )
 
     def put_part(self, key: str, part_key: str, data: Buffer) -> None:
-        self.library.get_blob_client(key).stage_block(
+        self._library.get_blob_client(key).stage_block(
             _block_id(part_key), bytes(data), headers=_checksum(data)
         )
 
     def join(self, key: str, part_keys: Sequence[str]) -> None:
-        self.library.get_blob_client(key).commit_block_list(
+        self._library.get_blob_client(key).commit_block_list(
             [BlobBlock(_block_id(each)) for each in part_keys],
             metadata=STAMP,
             match_condition=MatchConditions.IfMissing,
         )
 
     def head(self, key: str) -> ObjectHead:
-        found = self.library.get_blob_client(key).get_blob_properties()
+        found = self._library.get_blob_client(key).get_blob_properties()
         is_stamped = STAMP.items() <= (found.metadata or {}).items()
         return ObjectHead(size_bytes=found.size, is_stamped=is_stamped)
 
     def remove(self, key: str) -> None:
-        self.library.delete_blob(key)
+        self._library.delete_blob(key)
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
-        pages: Any = self.library.list_blobs(prefix or None, results_per_page=size).by_page(token)
+        pages: Any = self._library.list_blobs(prefix or None, results_per_page=size).by_page(token)
         objects = [
             ObjectInfo(
                 key=blob.name,
@@ -110,7 +110,7 @@ class AzureClient(CloudClient):
         return ObjectsPage(objects=objects, next_token=pages.continuation_token)
 
     def keeps_versions(self, key: str) -> bool:
-        return bool(self.library.get_blob_client(key).get_blob_properties().version_id)
+        return bool(self._library.get_blob_client(key).get_blob_properties().version_id)
 
     def check(self) -> None:
         """Creates the container if configured to."""
@@ -120,7 +120,7 @@ class AzureClient(CloudClient):
             if not self._may_create:
                 raise
             with suppress(ResourceExistsError):  # another process was faster
-                self.library.create_container()
+                self._library.create_container()
             super().check()
 
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
@@ -143,9 +143,9 @@ class AzureClient(CloudClient):
         headers = {"x-ms-version": _API_VERSION, "Accept-Encoding": "identity"}
         if byte_range is not None:
             headers["x-ms-range"] = byte_range
-        request = HttpRequest("GET", self.library.get_blob_client(key).url, headers=headers)
+        request = HttpRequest("GET", self._library.get_blob_client(key).url, headers=headers)
         # The library has no public way to send a request with its signature.
-        answer: Any = self.library._pipeline.run(request, stream=True).http_response
+        answer: Any = self._library._pipeline.run(request, stream=True).http_response
         response: Response = answer.internal_response
         return response
 

@@ -67,7 +67,7 @@ class GcsClient(CloudClient):
         try:
             credentials = _credentials(options)
             self._session = AuthorizedSession(credentials)
-            self.library = Client(
+            self._library = Client(
                 project=None,
                 credentials=credentials,
                 client_options={"api_endpoint": self._endpoint},
@@ -79,7 +79,7 @@ class GcsClient(CloudClient):
                 f" AQUIFER_STORAGE_GCS__CREDENTIALS_FILE: {' '.join(str(error).split())}"
             ) from None
         configure_session(self._session, options)
-        self._bucket = self.library.bucket(options.bucket)
+        self._bucket = self._library.bucket(options.bucket)
 
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
@@ -120,7 +120,7 @@ class GcsClient(CloudClient):
         self._bucket.delete_blob(key, **self._once)
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
-        listing = self.library.list_blobs(
+        listing = self._library.list_blobs(
             self._bucket,
             prefix=prefix,
             page_token=token,
@@ -144,7 +144,7 @@ class GcsClient(CloudClient):
         self.write(trial, b"")
         self.remove(trial)
         kept = list(
-            self.library.list_blobs(self._bucket, prefix=trial, versions=True, **self._once)
+            self._library.list_blobs(self._bucket, prefix=trial, versions=True, **self._once)
         )
         for version in kept:
             version.delete(**self._once)
