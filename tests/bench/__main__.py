@@ -1,12 +1,13 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
+python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `everyday` and `far`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday` and `far`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.
@@ -25,6 +26,7 @@ from pathlib import Path
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
 from bench.authorization import measure as measure_authorization
+from bench.clouds import PARTS as CLOUD_PARTS
 from bench.compaction import measure as measure_compaction
 from bench.console import measure as measure_console
 from bench.coordinator import measure as measure_coordinator
@@ -54,6 +56,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "compaction": {"": measure_compaction},
     "console": {"": measure_console},
     "storage": {"": measure_storage},
+    "clouds": dict(CLOUD_PARTS),
     "metadata": {"": measure_metadata},
     "metadata_topic": {"": measure_metadata_topic},
     "manager": dict(MANAGER_PARTS),
@@ -74,6 +77,7 @@ TOGETHER = {"far": far.measure, "everyday": everyday.measure}
 """Areas whose chosen parts are measured in one call."""
 LONG = frozenset(
     {
+        "clouds",
         "console",
         "coordinator",
         "everyday",

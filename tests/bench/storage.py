@@ -106,7 +106,7 @@ async def measure() -> Mapping[str, float]:
     keep_freed_memory()  # as every process of ours does that receives records
     folder = Path(tempfile.mkdtemp(prefix="aquifer-bench-"))
     try:
-        log = _log(SEGMENT_BYTES)
+        log = random_log(SEGMENT_BYTES)
         file = folder / "raw.log"
         file.write_bytes(log)
         async with bare_stream() as bare, _running(folder) as (service, target):
@@ -122,7 +122,9 @@ async def measure() -> Mapping[str, float]:
         async with _running(folder, **sealed) as (service, target):
             figures |= await _sealed_rounds(service, target, text, file)
         async with _running(folder) as (service, _):
-            figures["rss_32_copies_over_1"] = await _memory(service, _log(PARALLEL_SEGMENT_BYTES))
+            figures["rss_32_copies_over_1"] = await _memory(
+                service, random_log(PARALLEL_SEGMENT_BYTES)
+            )
         return figures
     finally:
         shutil.rmtree(folder, ignore_errors=True)
@@ -131,7 +133,7 @@ async def measure() -> Mapping[str, float]:
 async def _rounds(
     service: _Service, target: S3Target, bare: BareStream, log: bytes, file: Path
 ) -> dict[str, float]:
-    rounds, offset_at = _Rounds(), _offsets(log)
+    rounds, offset_at = _Rounds(), offsets_after(log)
     puts = gets = 0.0
     for _ in range(ROUNDS):
         with rounds.timed("raw_put", service):
@@ -144,10 +146,10 @@ async def _rounds(
             await asyncio.to_thread(raw_store.get_mb_s, target, [len(log)])
         before = await service.requests(_GETS)
         with rounds.timed("cold", service):
-            await _read(service.client, metadata, offset_at)
+            await read_segment(service.client, metadata, offset_at)
         gets += await service.requests(_GETS) - before
         with rounds.timed("cached", service):
-            await _read(service.client, metadata, offset_at)
+            await read_segment(service.client, metadata, offset_at)
         with rounds.timed("bare", service):
             await bare.read(SEGMENT_BYTES, FETCH_BYTES)
     moved_gib = ROUNDS * len(log) / GIB
@@ -191,14 +193,14 @@ async def _sealed_rounds(
     service: _Service, target: S3Target, log: bytes, file: Path
 ) -> dict[str, float]:
     """Text records, compressed with zstd and sealed with AES-GCM."""
-    rounds, offset_at, stored_bytes = _Rounds(), _offsets(log), 0
+    rounds, offset_at, stored_bytes = _Rounds(), offsets_after(log), 0
     for _ in range(ROUNDS):
         with rounds.timed("raw_put", service):
             await asyncio.to_thread(raw_store.put_mb_s, target, [file])
         with rounds.timed("copy", service):
             metadata = await _copied(service, log)
         with rounds.timed("cold", service):
-            await _read(service.client, metadata, offset_at)
+            await read_segment(service.client, metadata, offset_at)
         stored_bytes = (await service.client.describe_segment(metadata)).stored_bytes
     return {
         "copy_sealed_mb_s": rounds.mb_s("copy"),
@@ -225,7 +227,7 @@ async def _copied(service: _Service, log: bytes) -> RemoteLogSegmentMetadata:
     return replace(segment.metadata, custom_metadata=result.custom_metadata)
 
 
-async def _read(
+async def read_segment(
     client: GrpcRemoteStorageManager,
     metadata: RemoteLogSegmentMetadata,
     offset_at: Mapping[int, int],
@@ -243,12 +245,12 @@ async def _read(
         raise RuntimeError(f"read {moved} bytes of {metadata.segment_size_bytes}")
 
 
-def _offsets(log: bytes) -> Mapping[int, int]:
+def offsets_after(log: bytes) -> Mapping[int, int]:
     """The offset after each batch, by the batch's end."""
     return {batch.position + batch.size_bytes: batch.next_offset for batch in iter_batches(log)}
 
 
-def _log(size_bytes: int) -> bytes:
+def random_log(size_bytes: int) -> bytes:
     batch = builders.record_batch(0, _BATCH_RECORDS, _RECORD_BYTES)
     return builders.renumbered_log(size_bytes - len(batch), batch)
 
