@@ -34,6 +34,13 @@ def test_an_existing_backend_needs_an_address(tmp_path, monkeypatch, options, va
         select_backends(tmp_path, *options)
 
 
+@pytest.mark.parametrize("backend", ["gcs", "azure"])
+def test_a_cloud_needs_no_address(tmp_path, monkeypatch, backend):
+    monkeypatch.delenv("AQUIFER_STORAGE_S3__ENDPOINT", raising=False)
+    monkeypatch.setenv("AQUIFER_STORAGE_BACKEND", backend)
+    assert select_backends(tmp_path, "existing", None).store is Store.EXISTING
+
+
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"store": "tape", "database": "embedded"}'])
 def test_an_invalid_record_is_reported(tmp_path, text):
     (tmp_path / "backends.json").write_text(text)

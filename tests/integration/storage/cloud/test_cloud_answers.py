@@ -1,0 +1,169 @@
+"""Both libraries against a scripted server: the failures and credentials that the emulators lack."""
+
+import json
+import threading
+from contextlib import contextmanager
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from aquifer_core.errors import RemoteStorageUnavailableError
+from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
+from aquifer_storage.adapters.s3.errors import RefusedByStoreError
+from fixtures.storage.emulators import cloud_store
+from fixtures.storage.key_rings import private_pem, rsa_key
+
+OK = (200, {}, b"data")
+JSON = {"Content-Type": "application/json"}
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Gives the server's answers in turn, and then the last one for ever. Each ends its connection."""
+
+    def answer(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append((self.path, self.headers))
+        answers = self.server.answers
+        status, headers, body = answers.pop(0) if len(answers) > 1 else answers[0]
+        self.send_response(status)
+        for name, value in {"Content-Length": str(len(body)), **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = answer  # noqa: N815
+
+    def log_message(self, *_args):
+        pass
+
+
+@contextmanager
+def scripted(*answers, tls=None):
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        server.answers, server.requests = list(answers), []
+        server.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+def gcs(url):
+    return GcsOptions(endpoint=url, bucket="kafka", anonymous=True)
+
+
+def azure(url):
+    return AzureOptions(
+        endpoint=f"{url}/account", account="account", container="kafka", sas_token="sv=1&sig=hidden"
+    )
+
+
+both = pytest.mark.parametrize("options", [gcs, azure])
+
+
+@both
+@pytest.mark.parametrize("status", [429, 503])
+async def test_a_busy_store_is_asked_again(options, status):
+    with scripted((status, {}, b""), OK) as server:
+        async with cloud_store(options(server.url)) as store:
+            assert await store.get("a") == b"data"
+            assert store.totals.requests["get_object"] == len(server.requests) == 2
+
+
+@both
+async def test_the_library_adds_no_retries_of_its_own(options):
+    with scripted((503, {}, b"")) as server:
+        async with cloud_store(replace(options(server.url), retry_timeout_s=0.01)) as store:
+            with pytest.raises(RemoteStorageUnavailableError, match="503"):
+                await store.put("a", b"data")
+            assert store.totals.requests["put_object"] == len(server.requests)
+
+
+@both
+async def test_a_broken_download_continues_at_its_range(options):
+    cut = (206, {"Content-Range": "bytes 0-3/4", "Content-Length": "4"}, b"dat")
+    with scripted(cut, (206, {"Content-Range": "bytes 2-3/4"}, b"ta")) as server:
+        async with cloud_store(options(server.url)) as store:
+            assert [piece async for piece in store.read("a", 0, [2, 2])] == [b"da", b"ta"]
+    _, headers = server.requests[1]
+    assert (headers["Range"] or headers["x-ms-range"]) == "bytes=2-3"
+
+
+@both
+async def test_the_whole_object_is_not_taken_for_a_range(options):
+    with scripted(OK, (206, {"Content-Range": "bytes 2-3/4"}, b"ta")) as server:
+        async with cloud_store(options(server.url)) as store:
+            assert await store.get("a", 2, 2) == b"ta"
+
+
+@both
+@pytest.mark.parametrize(("status", "text"), [(403, "credentials"), (404, "at this endpoint")])
+async def test_a_refusal_or_a_proxys_404_is_not_a_missing_object(options, status, text):
+    with scripted((status, {}, b"nginx")) as server:
+        async with cloud_store(options(server.url)) as store:
+            for call in (store.get, store.size_bytes):
+                with pytest.raises(RefusedByStoreError, match=text):
+                    await call("a")
+
+
+async def test_google_names_a_missing_object_so_no_listing_follows():
+    body = json.dumps({"error": {"code": 404, "message": "No such object: kafka/a"}}).encode()
+    with scripted((404, JSON, body)) as server:
+        async with cloud_store(gcs(server.url)) as store:
+            assert await store.size_bytes("a") is None
+    assert len(server.requests) == 1
+
+
+async def test_google_must_confirm_the_checksum():
+    with scripted((200, JSON, b'{"crc32c": "AAAAAA=="}')) as server:
+        async with cloud_store(replace(gcs(server.url), retry_timeout_s=0.01)) as store:
+            with pytest.raises(RemoteStorageUnavailableError, match="CRC-32C"):
+                await store.put("a", b"data")
+
+
+async def test_a_service_account_gets_a_token_and_sends_it(tmp_path, monkeypatch, tls_authority):
+    monkeypatch.setenv("no_proxy", "*")
+    token = (200, JSON, b'{"access_token": "granted", "expires_in": 3600}')
+    with scripted(token) as tokens, scripted(OK, tls=tls_authority.server) as server:
+        key = {
+            "type": "service_account",
+            "client_email": "aquifer@example.com",
+            "private_key": private_pem(rsa_key("a")).decode(),
+            "token_uri": tokens.url,
+        }
+        (file := tmp_path / "key.json").write_text(json.dumps(key))
+        options = GcsOptions(
+            endpoint=server.url,
+            bucket="kafka",
+            credentials_file=file,
+            ca_file=tls_authority.ca_file,
+        )
+        async with cloud_store(options) as store:
+            assert await store.get("a") == await store.get("b") == b"data"
+    assert len(tokens.requests) == 1
+    assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
+
+
+@both
+async def test_an_unknown_authority_is_not_trusted(options, tls_authority):
+    with scripted(OK, tls=tls_authority.server) as server:
+        async with cloud_store(replace(options(server.url), retry_timeout_s=0.01)) as store:
+            with pytest.raises(RemoteStorageUnavailableError, match="CERTIFICATE_VERIFY") as raised:
+                await store.get("a")
+    assert "hidden" not in raised.value.message
+    assert not server.requests
+
+
+async def test_a_sas_token_or_a_connection_string_authorizes_requests():
+    with scripted(OK) as server:
+        text = f"BlobEndpoint={server.url}/account;AccountName=account;AccountKey=a2V5"
+        for options in (azure(server.url), AzureOptions(container="kafka", connection_string=text)):
+            async with cloud_store(options) as store:
+                assert await store.get("a") == b"data"
+    (signed_path, _), (_, headers) = server.requests
+    assert signed_path == "/account/kafka/a?sv=1&sig=hidden"
+    assert headers["Authorization"].startswith("SharedKey account:")
