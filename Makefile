@@ -3,8 +3,7 @@
 SHELL := bash
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 BIN := .venv/bin
-# .ci/install-programs fills the last two folders.
-RUN := PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/tools/bin:$(CURDIR)/build/emulators/bin"
+RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
 SOURCES := libs services clients deploy tests protos/generate.py
 TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
@@ -91,17 +90,19 @@ fuzz: setup ## Fuzz four parsers with atheris, ten minutes each (TARGETS=wal, AR
 	test -d build/atheris || $(BIN)/python -m pip install -q --disable-pip-version-check --target build/atheris atheris
 	for target in $(TARGETS); do PYTHONPATH=tests:build/atheris $(BIN)/python -m fuzz $$target $(ARGS) || exit; done
 bench: setup ## Run the benchmarks; print a table and write build/bench.json
-	$(RUN) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
+	$(RUN_WITH_STORES) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
 
 ##@ Run
+# Also finds the stores that .ci/install-programs installs.
+RUN_WITH_STORES := PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/tools/bin:$(CURDIR)/build/emulators/bin"
 demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines, STORE=minio|azurite|fake-gcs)
-	$(RUN) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
+	$(RUN_WITH_STORES) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
 demo-diskless: setup ## Compare classic, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
 up: setup ## Start a local cluster and its console in the background (DATA=folder, BROKERS=3, PORT_OFFSET=10000, STORE=minio|azurite|fake-gcs|existing, DATABASE=existing)
-	$(RUN) $(BIN)/aquifer-standalone up --data $(DATA) $(if $(BROKERS),--brokers $(BROKERS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
+	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data $(DATA) $(if $(BROKERS),--brokers $(BROKERS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop the local cluster
 	$(RUN) $(BIN)/aquifer-standalone down --data $(DATA)
 status: setup ## Show the local cluster's processes and addresses
