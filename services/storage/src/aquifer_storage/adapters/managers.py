@@ -19,7 +19,6 @@ from aquifer_storage import __version__
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.properties import Properties
-from aquifer_storage.adapters.s3.aws_credentials import default_region
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import StorageOptions
@@ -138,7 +137,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in an S3 bucket.
 
     Properties: `s3.endpoint` (host:port or a URL), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
-    (as AWS tools share it, read again when it changes), `s3.region` (us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
+    (as AWS tools share it, read again when it changes), `s3.region` (that of an AWS endpoint, else us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
     `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
     those of every one.
     """
@@ -154,7 +153,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
                 access_key=properties.text("s3.access.key", keys_default),
                 secret_key=properties.text("s3.secret.key", keys_default),
                 credentials_file=credentials_file,
-                region=properties.text("s3.region", default_region(provider)),
+                region=properties.text("s3.region", "") or None,
                 credentials_provider=provider,
                 credentials_endpoint=properties.text("s3.credentials.endpoint", "") or None,
                 sse=properties.text("s3.sse", "none"),

@@ -17,8 +17,13 @@ from minio.helpers import DictType
 from urllib3.exceptions import IncompleteRead
 
 from aquifer_storage.adapters.long_keys import join_key, split_key
-from aquifer_storage.adapters.s3.aws_credentials import RefreshingCredentials, aws_provider
+from aquifer_storage.adapters.s3.aws_credentials import (
+    RefreshingCredentials,
+    aws_provider,
+    default_region,
+)
 from aquifer_storage.adapters.s3.connections import connection_pools
+from aquifer_storage.adapters.s3.endpoint import check_bucket, checked_address, chosen_region
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
@@ -35,7 +40,7 @@ class S3Options:
 
     Attributes:
         endpoint: host:port. An https:// prefix or `secure` enables TLS.
-        region: of the bucket; signatures need it.
+        region: of the bucket; None takes it from an AWS endpoint, else from `default_region`.
         connections: number of connections and threads; further requests wait.
         hedge_ratio: maximum fraction of GETs that are hedged.
         connect_timeout_s: connection timeout.
@@ -60,7 +65,7 @@ class S3Options:
     bucket: str
     access_key: str
     secret_key: str = field(repr=False)
-    region: str = "us-east-1"
+    region: str | None = None
     secure: bool = False
     connections: int = 32
     hedge_ratio: float = 0.04
@@ -94,11 +99,22 @@ class S3Client(CheckedWrites):
     """Blocking requests to one bucket. A request is made once: retries belong to the caller."""
 
     def __init__(self, options: S3Options) -> None:
-        secure = options.secure or options.endpoint.startswith("https://")
+        secure = options.secure or options.endpoint.lstrip().startswith("https://")
+        address = checked_address(options.endpoint)
+        region = chosen_region(
+            address, options.region, default_region(options.credentials_provider)
+        )
+        check_bucket(
+            address,
+            secure=secure,
+            region=region,
+            bucket=options.bucket,
+            key_prefix=options.key_prefix,
+        )
         provider = _credentials(options)
         super().__init__(
-            options.endpoint.removeprefix("https://").removeprefix("http://").rstrip("/"),
-            region=options.region,
+            address,
+            region=region,
             secure=secure,
             http_client=connection_pools(
                 urllib3.Timeout(connect=options.connect_timeout_s, read=options.read_timeout_s),

@@ -1,0 +1,137 @@
+"""Checks the address of a bucket, and chooses its region."""
+
+import re
+from typing import Final
+from urllib.parse import urlsplit
+
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
+from minio.helpers import BaseURL, check_bucket_name, check_object_name
+
+_AWS_HOST: Final = re.compile(r".*\.amazonaws\.com(\.cn)?")
+_DIRECTORY_BUCKET_SUFFIXES: Final = ("--x-s3", "--xa-s3")
+_NO_DIRECTORY_BUCKETS: Final = (
+    "S3 Express directory buckets are not supported, because their listings are unsorted;"
+    " use a general purpose bucket"
+)
+_AWS_REMEDY: Final = "use https://s3.<region>.amazonaws.com"
+# Hosts that cannot work, and why. The first match applies.
+_UNUSABLE_HOSTS: Final = (
+    (r"(.+\.)?s3express-.+\.amazonaws\.com(\.cn)?", _NO_DIRECTORY_BUCKETS),
+    (
+        r"(.+\.)?s3-(website|control)[.-].+\.amazonaws\.com(\.cn)?",
+        f"it does not serve the object API; {_AWS_REMEDY}",
+    ),
+    # minio would add the region a second time. It knows the two hosts of us-gov-west-1.
+    (
+        r"s3-(?!us-gov-west-1\.)(?P<region>[a-z]{2}(-[a-z]+)+-\d+)\.amazonaws\.com",
+        r"this legacy form is not supported; use https://s3.\g<region>.amazonaws.com",
+    ),
+    (
+        r"(?!(bucket|accesspoint)\.vpce-).+\.(?P<service>s3([.-][a-z0-9.-]+)?\.amazonaws\.com(\.cn)?"
+        r"|s3\.[a-z0-9-]+\.backblazeb2\.com|[a-z0-9]+\.digitaloceanspaces\.com|storage\.googleapis\.com)",
+        r"it includes a bucket; use https://\g<service>, and set s3.bucket",
+    ),
+)
+
+
+def checked_address(endpoint: str) -> str:
+    """Return the `host[:port]` of an endpoint.
+
+    Raises:
+        InvalidConfigurationError: the endpoint cannot work. Users, paths and queries are not
+            quoted, because they may hold secrets.
+    """
+    address = re.sub(r"^https?://", "", endpoint.strip()).rstrip("/")
+    if "@" in address:
+        raise _refused("endpoint", "contains a user or password; set the access keys instead")
+    if "://" in address:
+        raise _refused(
+            "endpoint", "must be host:port, or a URL that begins with http:// or https://"
+        )
+    if re.search(r"[/?#]", address):
+        raise _refused(
+            "endpoint",
+            "has a path or query; end it after the host and port, and set s3.bucket and the key prefix",
+        )
+    host = _host(address)
+    if not host:
+        raise _refused("endpoint", f"is {quotable(address)!r}; give a host and a port below 65536")
+    for pattern, problem in _UNUSABLE_HOSTS:
+        if match := re.fullmatch(pattern, host):
+            raise _refused("endpoint", f"is {quotable(host)}: {match.expand(problem)}")
+    return address
+
+
+def chosen_region(address: str, configured: str | None, default: str) -> str:
+    """Return the configured region, else the one in an AWS host's name, else the default.
+
+    minio rebuilds AWS host names from the region, so a contradiction would send requests elsewhere.
+
+    Raises:
+        InvalidConfigurationError: the host is in another region than the configured one.
+    """
+    named = _aws_region(address)
+    if named and configured and named != configured:
+        raise _refused(
+            "region",
+            f"is {quotable(configured)}, but the endpoint is in {named}; set both to the bucket's region."
+            f" A bucket that an earlier release used with these settings is in {quotable(configured)}",
+        )
+    return named or (default if configured is None else configured)
+
+
+def check_bucket(address: str, *, secure: bool, region: str, bucket: str, key_prefix: str) -> None:
+    """Refuse at start-up what minio would refuse in every request.
+
+    Raises:
+        InvalidConfigurationError: no request can be made with these settings.
+    """
+    is_aws = bool(_AWS_HOST.fullmatch(_host(address)))
+    if is_aws and bucket.endswith(_DIRECTORY_BUCKET_SUFFIXES):
+        raise _refused("bucket", f"is {quotable(bucket)}: {_NO_DIRECTORY_BUCKETS}")
+    if not re.fullmatch(r"([a-zA-Z0-9]([\w-]{0,61}[a-zA-Z0-9])?)?", region, re.ASCII):
+        raise _refused("region", f"is {quotable(region)!r}; give a name such as eu-central-1")
+    try:
+        url = BaseURL(f"{'https' if secure else 'http'}://{address}", region)
+        url.build(method="GET", region=region, bucket_name=bucket)
+    except ValueError as error:
+        raise _refused("endpoint", f"cannot be used: {error}; {_AWS_REMEDY}") from None
+    try:
+        check_bucket_name(bucket, s3_check=url.is_aws_host)
+    except ValueError:
+        raise _refused(
+            "bucket",
+            f"is {quotable(bucket)!r}; give the bucket's own name of 3 to 63 letters, digits, dots and"
+            " hyphens, not a URL, path, ARN or alias",
+        ) from None
+    try:
+        check_object_name(f"{key_prefix}key")
+    except ValueError:
+        raise InvalidConfigurationError(
+            f"the key prefix {quotable(key_prefix)!r} has a folder named . or ..; remove it",
+            metadata={"key": "key_prefix"},
+        ) from None
+
+
+def _host(address: str) -> str:
+    """Return the host in lower case; empty if the address is malformed."""
+    try:
+        url = urlsplit(f"//{address}")
+        is_valid = url.port != 0 and not re.search(r"[\s,]", address)
+    except ValueError:
+        return ""
+    return (url.hostname or "") if is_valid else ""
+
+
+def _aws_region(address: str) -> str | None:
+    """Return the region in the name of an S3 host. That of a load balancer says nothing about the store behind it."""
+    try:
+        url = BaseURL(f"https://{address}", None)
+    except ValueError:  # `check_bucket` reports it, unless only the region is missing
+        return None
+    return url.region if url.is_aws_host else None
+
+
+def _refused(setting: str, problem: str) -> InvalidConfigurationError:
+    return InvalidConfigurationError(f"s3.{setting} {problem}", metadata={"key": f"s3.{setting}"})
