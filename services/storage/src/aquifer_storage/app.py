@@ -33,7 +33,6 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
-from aquifer_storage.adapters.s3.aws_credentials import default_region
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
@@ -367,7 +366,7 @@ def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
         bucket=settings.bucket,
         access_key=settings.access_key if has_keys else "",
         secret_key=settings.secret_key.get_secret_value() if has_keys else "",
-        region=settings.region if "region" in given else default_region(provider),
+        region=settings.region if "region" in given else None,
         credentials_provider=provider,
         credentials_endpoint=settings.credentials_endpoint,
         sse=settings.sse,

@@ -41,7 +41,7 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket. If unset, providers other than `static` take `AWS_REGION` or `AWS_DEFAULT_REGION` first."""
+    """Region of the bucket. If unset, the region in an AWS endpoint comes first, then `AWS_REGION` or `AWS_DEFAULT_REGION` for providers other than `static`."""
     secure: bool = False
     """Uses TLS even if the endpoint does not start with https://."""
     ca_file: Path | None = None
