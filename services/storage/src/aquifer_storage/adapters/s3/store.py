@@ -82,10 +82,7 @@ class S3ObjectStore:
 
     async def put(self, key: str, data: Buffer) -> Written:
         """Write or overwrite an object."""
-        is_confirmed = await self.request(
-            "put_object", key, lambda client: client.put(key, data), len(data)
-        )
-        return Written.CONFIRMED if is_confirmed else Written.YES
+        return await self._put(key, data, None)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
         """Write an object unless it exists. Without conditional writes, check first."""
@@ -109,20 +106,22 @@ class S3ObjectStore:
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object if it is unchanged, with a conditional write where supported."""
         try:
-            there, etag = await self.request(
-                "get_object", key, lambda client: client.get_with_etag(key)
-            )
+            there, etag = await self._get_with_etag(key)
             if there != found:
                 return Written.NOT
-            is_confirmed = await self.request(
-                "put_object", key, lambda client: client.put(key, data, instead_of=etag), len(data)
-            )
+            try:
+                return await self._put(key, data, etag)
+            except PreconditionFailedByStoreError:
+                if etag is None or await self._get_with_etag(key) != (found, etag):
+                    return Written.NOT
+            # Ceph RGW and DigitalOcean Spaces match only an ETag without its quotes. That is never
+            # the first attempt, because another store may ignore a malformed condition.
+            return await self._put(key, data, etag.strip('"'))
         except (PreconditionFailedByStoreError, RemoteResourceNotFoundError):
             return Written.NOT
         except UnsupportedByStoreError as error:
             logger.warning("object_store_has_no_conditional_writes", error=error.message)
             return await self.put(key, data)
-        return Written.CONFIRMED if is_confirmed else Written.YES
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
         upload_id = await self.request(
@@ -280,6 +279,15 @@ class S3ObjectStore:
             except RemoteStorageUnavailableError as error:
                 is_resigned = credentials is not self._client.credentials()
                 await retries.pause(error, is_resigned=is_resigned)
+
+    async def _put(self, key: str, data: Buffer, etag: str | None) -> Written:
+        is_confirmed = await self.request(
+            "put_object", key, lambda client: client.put(key, data, instead_of=etag), len(data)
+        )
+        return Written.CONFIRMED if is_confirmed else Written.YES
+
+    async def _get_with_etag(self, key: str) -> tuple[bytes, str | None]:
+        return await self.request("get_object", key, lambda client: client.get_with_etag(key))
 
     async def _delete(self, key: str) -> None:
         try:

@@ -66,17 +66,23 @@ class CheckedWrites(BucketRequests):
         """
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE}
         if instead_of is not None:
-            headers["If-Match"] = instead_of
+            return self._write_once(key, data, {**headers, "If-Match": instead_of})
         answer = self._write(key, data, headers)
         return answer.headers.get(CRC32C_HEADER) == _crc32c(data)
 
     def create(self, key: str, data: Buffer, sha256: str | None = None) -> bool:
-        """Write an object unless it exists (412); returns whether the store confirmed the checksum.
-
-        A conditional write cannot be repeated with another checksum, so Content-MD5 is sent too
-        until the store has confirmed a CRC-32C.
-        """
+        """Write an object unless it exists (412); returns whether the store confirmed the checksum."""
         headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
+        return self._write_once(key, data, headers, sha256)
+
+    def _write_once(
+        self, key: str, data: Buffer, headers: DictType, sha256: str | None = None
+    ) -> bool:
+        """Make a conditional write.
+
+        It cannot be repeated with another checksum, so Content-MD5 is sent too until the store has
+        confirmed a CRC-32C.
+        """
         if not self._knows_crc32c:
             self._send("PUT", key, data, {**headers, MD5_HEADER: _md5(data)}, sha256=sha256)
             return False
@@ -99,7 +105,7 @@ class CheckedWrites(BucketRequests):
         if confirmed is None:
             self._forget_crc32c()
         if confirmed is not None or is_proven:
-            # A retry finds that the object exists, and the caller verifies it.
+            # A retry fails its condition, and the caller verifies the object.
             raise _other_checksum(key, data, confirmed, checksum)
         return False
 
