@@ -1,11 +1,11 @@
 """Blocking requests to an S3 bucket, and their options."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import urllib3
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
@@ -32,6 +32,8 @@ from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,12 +174,31 @@ class S3Client(CheckedWrites):
 
     def _exists(self, stored_key: str) -> bool:
         try:
-            release(self.get_object(self.bucket, stored_key))
+            release(self._look_up(stored_key, lambda name: self.get_object(self.bucket, name)))
         except S3Error as error:
             if error.code not in ("NoSuchKey", "NoSuchObject"):
                 raise
             return False
         return True
+
+    def _look_up(self, stored_key: str, request: Callable[[str], _T]) -> _T:
+        """Make a GET or HEAD request for a name in the bucket.
+
+        Where a policy allows listing only our prefix, older Ceph RGW answers 403 for a missing key.
+        A denial alone proves nothing, so a listing decides.
+        """
+        try:
+            return request(stored_key)
+        except S3Error as error:
+            if error.code != "AccessDenied" or not self._key_prefix:
+                raise
+            listed = self.list_objects(self.bucket, prefix=stored_key, recursive=True)
+            if all(each.object_name != stored_key for each in listed):
+                raise error.copy("NoSuchKey", "the key is not listed") from error
+        return request(stored_key)  # it may have been written since
+
+    def _head(self, key: str) -> urllib3.BaseHTTPResponse:
+        return self._look_up(self.stored_key(key), lambda _: self.send("HEAD", key))
 
     def upload_ids(self, key: str) -> list[str]:
         """Ids of the unfinished uploads of a key."""
@@ -224,8 +245,11 @@ class S3Client(CheckedWrites):
         Raises:
             RemoteStorageUnavailableError: the response has another range or encoding.
         """
-        response = self.get_object(
-            self.bucket, self.stored_key(key), offset=position, length=length_bytes or 0
+        response = self._look_up(
+            self.stored_key(key),
+            lambda name: self.get_object(
+                self.bucket, name, offset=position, length=length_bytes or 0
+            ),
         )
         other = unasked(response, position, length_bytes)
         if other is not None:
@@ -237,16 +261,16 @@ class S3Client(CheckedWrites):
         return response
 
     def size_bytes(self, key: str) -> int:
-        return self.stat_object(self.bucket, self.stored_key(key)).size or 0
+        return int(self._head(key).headers.get("content-length", "0"))
 
     def is_stamped(self, key: str) -> bool:
         """Whether Aquifer wrote an object."""
-        headers = self.send("HEAD", key).headers
+        headers = self._head(key).headers
         return all(headers.get(name) == value for name, value in STAMP.items())
 
     def is_versioned(self, key: str) -> bool:
         """Whether an object has a version id. Unlike GetBucketVersioning, this needs no extra permission."""
-        return self.send("HEAD", key).headers.get("x-amz-version-id", "null") != "null"
+        return self._head(key).headers.get("x-amz-version-id", "null") != "null"
 
     def remove(self, key: str) -> None:
         self.remove_object(self.bucket, self.stored_key(key))
