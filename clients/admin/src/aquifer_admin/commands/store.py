@@ -65,8 +65,8 @@ async def adopt(
 async def check(session: Session) -> Report:
     """Test the object store for compatibility; exits with 1 if it cannot be used.
 
-    Covers read-after-write, ranges, checksums, multipart uploads, listings, deletion, conditional
-    writes and clock skew. Writes and deletes a few objects under .aquifer-check/.
+    Covers read-after-write, ranges, checksums, large requests, long keys, multipart uploads, listings,
+    deletion, conditional writes and clock skew. Writes and deletes a few objects under .aquifer-check/.
     """
     peer = session.peer(Role.STORAGE)
     stub = RemoteStorageServiceStub(peer.channel)

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
@@ -183,6 +183,15 @@ class TestedStore(StoreClock, Protocol):
 
     async def refuses_damage(self, key: str) -> bool:
         """Whether the store rejects a corrupt upload; if not, the object is written."""
+        ...
+
+
+@runtime_checkable
+class PagedStore(Protocol):
+    """A store whose page size can be chosen, so that a check needs few objects to fill several pages."""
+
+    def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
+        """Like `ObjectStore.list_objects`, with a new request after every `page_objects`."""
         ...
 
 

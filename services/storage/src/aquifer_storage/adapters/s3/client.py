@@ -29,6 +29,7 @@ from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
+from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
@@ -135,7 +136,8 @@ class S3Client(CheckedWrites):
         self.sse_headers = _sse_headers(options)
         self._credentials = provider
         self._key_prefix = options.key_prefix
-        self._marks_split_keys = options.marks_split_keys
+        self._split_marker = split_key(f"{options.key_prefix}_aquifer/split-keys")
+        self._must_mark = options.marks_split_keys
         self._may_head_bucket = True
         self._splits_keys: bool | None = None
         if options.virtual_host_style:
@@ -152,23 +154,25 @@ class S3Client(CheckedWrites):
     def stored_key(self, key: str) -> str:
         """Return the name in the bucket: split only in stores that reject long components, so existing objects keep their names."""
         split = split_key(key)
-        if split != key and self._splits_keys is None:
+        if split == key:
+            return key
+        if self._splits_keys is None:
             self._splits_keys = self._must_split()
+        if self._splits_keys and self._must_mark and CHECK_FOLDER not in key:
+            self.put(self._split_marker, b"1")
+            self._must_mark = False
         return split if self._splits_keys else key
 
     def _must_split(self) -> bool:
         """Probe the store. A marker records the result, so that a copy of the bucket in another store stays readable."""
-        folder = f"{self._key_prefix}_aquifer/"
-        marker = split_key(f"{folder}split-keys")
-        if self._exists(marker):
+        if self._exists(self._split_marker):
+            self._must_mark = False
             return True
         try:
-            self._exists(f"{folder}{'x' * 256}/probe")
+            self._exists(f"{self._key_prefix}_aquifer/{'x' * 256}/probe")
         except S3Error as error:
             if error.code not in ("XMinioInvalidObjectName", "KeyTooLongError"):
                 raise
-            if self._marks_split_keys:
-                self.put(marker, b"1")
             return True
         return False
 
@@ -275,7 +279,9 @@ class S3Client(CheckedWrites):
     def remove(self, key: str) -> None:
         self.remove_object(self.bucket, self.stored_key(key))
 
-    def list_page(self, prefix: str, start_after: str) -> list[Object]:
+    def list_page(
+        self, prefix: str, start_after: str, page_objects: int = PAGE_OBJECTS
+    ) -> list[Object]:
         """List up to one page of objects after a key."""
         found: Iterator[Object] = self.list_objects(
             self.bucket,
@@ -283,7 +289,7 @@ class S3Client(CheckedWrites):
             recursive=True,
             start_after=self.stored_key(start_after) or None,
         )
-        return list(islice(found, PAGE_OBJECTS))
+        return list(islice(found, page_objects))
 
     def ensure_bucket(self, *, create: bool) -> bool:
         """Whether the bucket exists, after creating it if needed."""

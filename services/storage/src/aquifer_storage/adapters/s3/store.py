@@ -211,17 +211,25 @@ class S3ObjectStore:
         for key in keys:
             await self._delete(key)
 
-    async def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
+    def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
         """Objects whose keys begin with a prefix, in the order of their keys."""
+        return self.list_in_pages(prefix, PAGE_OBJECTS)
+
+    async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
+        """Implements `domain.ports.PagedStore`."""
         last, is_more = "", True
         while is_more:
-            page = await self._page(prefix, last)
+            page = await self._page(prefix, last, page_objects)
+            if page and join_key(str(page[-1].object_name)) == last:
+                raise UnsupportedByStoreError(
+                    f"the listing of {prefix or 'the bucket'} does not get past {last}: the store ignores start-after"
+                )
             for found in page:
                 last = join_key(str(found.object_name))
                 yield ObjectInfo(
                     key=last, size_bytes=found.size or 0, modified_ms=modified_ms(found)
                 )
-            is_more = len(page) == PAGE_OBJECTS
+            is_more = len(page) == page_objects
 
     async def check(self) -> None:
         """Check that the bucket is reachable, creating it if configured to."""
@@ -295,9 +303,11 @@ class S3ObjectStore:
         except RemoteResourceNotFoundError:
             return
 
-    async def _page(self, prefix: str, start_after: str) -> list[Object]:
+    async def _page(self, prefix: str, start_after: str, page_objects: int) -> list[Object]:
         return await self.request(
-            "list_objects", prefix, lambda client: client.list_page(prefix, start_after)
+            "list_objects",
+            prefix,
+            lambda client: client.list_page(prefix, start_after, page_objects),
         )
 
     async def _read_once(

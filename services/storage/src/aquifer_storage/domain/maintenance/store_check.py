@@ -17,6 +17,7 @@ FOLDER: Final = ".aquifer-check/"
 """Key prefix of test objects, after the store's prefix."""
 
 _DEADLINE_S: Final = 60.0
+_LARGEST_BODY_BYTES: Final = 5 << 20
 _RUN_FOLDER: Final = re.compile(r"([0-9]{1,19})-[0-9a-f]{32}/")
 _LEFTOVER_MS: Final = 3_600_000
 
@@ -56,6 +57,7 @@ class CheckContext:
         clock: ours.
         all_checks: key prefix shared by all runs.
         folder: key prefix of this run.
+        largest_body_bytes: the most that a copy sends in one request.
     """
 
     objects: ObjectStore
@@ -63,6 +65,7 @@ class CheckContext:
     clock: Clock
     all_checks: str
     folder: str
+    largest_body_bytes: int = _LARGEST_BODY_BYTES
 
     @property
     def key_prefix(self) -> str:
@@ -81,11 +84,15 @@ class Check:
         name: stable identifier.
         run: returns what was found, or raises `CheckFailedError`.
         without: the consequence of lacking the feature; None if it is required.
+        on_failure: consequence or remedy, added when the check fails.
+        deadlines: how many times the usual deadline it may take.
     """
 
     name: str
     run: Callable[[CheckContext], Awaitable[str]]
     without: str | None = None
+    on_failure: str | None = None
+    deadlines: int = 1
 
 
 class StoreCheck:
@@ -100,6 +107,7 @@ class StoreCheck:
         clock: Clock,
         key_prefix: str = "",
         deadline_s: float = _DEADLINE_S,
+        largest_body_bytes: int = _LARGEST_BODY_BYTES,
     ) -> None:
         self._objects = objects
         self._tested = tested
@@ -107,6 +115,7 @@ class StoreCheck:
         self._clock = clock
         self._prefix = key_prefix + FOLDER
         self._deadline_s = deadline_s
+        self._largest_body_bytes = largest_body_bytes
 
     async def run(self) -> AsyncGenerator[CheckResult, None]:
         """Run the checks; a failing store is a result, not an error. Safe to run concurrently with anything."""
@@ -127,20 +136,25 @@ class StoreCheck:
         yield await self._check(_CLEAN_UP, run, total, total)
 
     async def _check(self, check: Check, folder: str, number: int, total: int) -> CheckResult:
-        context = CheckContext(self._objects, self._tested, self._clock, self._prefix, folder)
+        context = CheckContext(
+            self._objects, self._tested, self._clock, self._prefix, folder, self._largest_body_bytes
+        )
+        deadline_s = check.deadlines * self._deadline_s
         began_s = self._clock.monotonic_s()
         outcome = Outcome.OK
         try:
-            async with asyncio.timeout(self._deadline_s):
+            async with asyncio.timeout(deadline_s):
                 message = await check.run(context)
         except TimeoutError:
-            message = f"timed out after {self._deadline_s:.0f} s"
+            message = f"timed out after {deadline_s:.0f} s"
             outcome = Outcome.FAILED
         except Exception as error:  # any store failure is reported as a result
             message = _text(error)
             outcome = Outcome.FAILED if check.without is None else Outcome.DEGRADED
         if outcome is Outcome.DEGRADED:
             message = f"{message}; {check.without}"
+        elif outcome is Outcome.FAILED and check.on_failure is not None:
+            message = f"{message}; {check.on_failure}"
         return CheckResult(
             name=check.name,
             outcome=outcome,

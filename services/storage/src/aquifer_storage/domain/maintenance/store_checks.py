@@ -9,12 +9,17 @@ from aquifer_core.errors import RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
 from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.ports import PagedStore
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 _MIB: Final = 1 << 20
 _PART_BYTES: Final = 5 * _MIB
 _RACERS: Final = 8
 _LISTED: Final = 12
+_PAGE_OBJECTS: Final = 5
+_LONGEST_FOLDER: Final = f"{'t' * 249}-{'i' * 22}/"
+"""A topic's folder: its name and its id."""
+_AGE_ERROR_MS: Final = 5 * 60_000
 _SKEW_NOTED_MS: Final = 5_000
 _SKEW_REFUSED_MS: Final = 15 * 60_000
 
@@ -81,6 +86,52 @@ async def _checksums(context: CheckContext) -> str:
     return "bodies of 0 bytes to 3 MiB read back with the same SHA-256"
 
 
+async def _create(context: CheckContext) -> str:
+    """The write of segments, WAL files and manifests. `_conditional_put` tests whether it is exclusive."""
+    key = context.key("o")
+    _expect(bool(await context.objects.create(key, b"new")), "a new object is refused as existing")
+    _expect(await context.objects.get(key) == b"new", "a new object differs from what was written")
+    await context.objects.delete([key])
+    _expect(
+        bool(await context.objects.create(key, b"again")),
+        "a deleted object is refused as existing",
+    )
+    return "new objects can be written"
+
+
+async def _replace(context: CheckContext) -> str:
+    """A single writer must succeed. `_conditional_replace` tests what happens in a race."""
+    key = context.key("o")
+    await context.objects.put(key, b"first")
+    for found, data in ((b"first", b"second"), (b"second", b"third")):
+        _expect(
+            bool(await context.objects.replace(key, data, found=found)),
+            "replacing an unchanged object is refused",
+        )
+        _expect(await context.objects.get(key) == data, "a replaced object kept its content")
+    return "an unchanged object can be replaced"
+
+
+async def _large_bodies(context: CheckContext) -> str:
+    """Proxies in front of a store often limit the size of a request."""
+    key, size_bytes = context.key("o"), context.largest_body_bytes
+    await context.objects.put(key, bytes(size_bytes))
+    found_bytes = await context.objects.size_bytes(key)
+    await context.objects.delete([key])
+    _expect(found_bytes == size_bytes, f"wrote {size_bytes} bytes and found {found_bytes}")
+    return f"a request of {size_bytes / _MIB:.0f} MiB is accepted"
+
+
+async def _long_keys(context: CheckContext) -> str:
+    folder = context.key(_LONGEST_FOLDER)
+    key = f"{folder}0/{0:020}-{'s' * 22}.manifest"
+    await context.objects.put(key, b"long")
+    _expect(await context.objects.get(key) == b"long", "a long key is read incorrectly")
+    listed = [found.key async for found in context.objects.list_objects(folder)]
+    _expect(listed == [key], "a long key is listed incorrectly")
+    return "the keys of the longest topic name fit"
+
+
 async def _damaged_bodies(context: CheckContext) -> str:
     """Whether the store verifies upload checksums; brokers delete a segment once it is stored."""
     await context.objects.put(context.key("o"), b"sound")
@@ -116,11 +167,15 @@ async def _multipart(context: CheckContext) -> str:
             await context.objects.size_bytes(key) is None,
             "parts are visible before the upload completes",
         )
-        await upload.complete()
+        _expect(await upload.complete(), "a new upload is refused as existing")
     except BaseException:
         await upload.abort()
         raise
     _expect(await context.objects.get(key) == b"".join(parts), "parts were assembled incorrectly")
+    _expect(
+        await context.objects.get(key, _PART_BYTES - 5, 10) == parts[0][-5:] + parts[1][:5],
+        "a range across two parts differs from what was written",
+    )
     return "parts upload concurrently in any order and appear atomically"
 
 
@@ -156,12 +211,20 @@ async def _unclaimed_uploads(context: CheckContext) -> str:
 
 
 async def _stamps(context: CheckContext) -> str:
-    key = context.key("o")
-    await context.objects.put(key, b"stamped")
-    _expect(
-        bool(await context.objects.is_stamped(key)),
-        "the store drops user metadata or extended attributes",
-    )
+    await context.objects.put(context.key("put"), b"stamped")
+    await context.objects.create(context.key("create"), b"stamped")
+    upload = await context.objects.start_upload(context.key("multipart"), _PART_BYTES)
+    try:
+        await upload.put_part(1, b"stamped")
+        await upload.complete()
+    except BaseException:
+        await upload.abort()
+        raise
+    for write in ("put", "create", "multipart"):
+        _expect(
+            bool(await context.objects.is_stamped(context.key(write))),
+            f"the store drops user metadata or extended attributes ({write})",
+        )
     return "objects keep the stamp that identifies them as Aquifer's"
 
 
@@ -180,7 +243,7 @@ async def _conditional_put(context: CheckContext) -> str:
     found = await context.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
     _expect(not await context.objects.create(key, b"late"), "an object was replaced")
-    return "If-None-Match lets exactly one writer succeed"
+    return "exactly one of several writers creates an object"
 
 
 async def _conditional_upload(context: CheckContext) -> str:
@@ -193,7 +256,7 @@ async def _conditional_upload(context: CheckContext) -> str:
     finally:
         await upload.abort()
     _expect(await context.objects.get(key) == b"first", "the object's content changed")
-    return "If-None-Match stops a multipart upload from replacing an object"
+    return "a multipart upload does not replace an object"
 
 
 async def _conditional_replace(context: CheckContext) -> str:
@@ -208,7 +271,7 @@ async def _conditional_replace(context: CheckContext) -> str:
     _expect(sum(won) == 1, f"{sum(won)} of {_RACERS} writers replaced the same object")
     found = await context.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
-    return "If-Match lets exactly one writer replace what it has read"
+    return "exactly one of several writers replaces what they have read"
 
 
 async def _listing(context: CheckContext) -> str:
@@ -220,7 +283,23 @@ async def _listing(context: CheckContext) -> str:
     _expect([size for _, size in listed] == list(range(_LISTED)), "sizes in the listing are wrong")
     below = [at.key async for at in context.objects.list_objects(context.key("1/"))]
     _expect(below == [key for key in keys if "/1/" in key], "a prefix does not narrow the listing")
+    named = [at.key async for at in context.objects.list_objects(context.key("1/0"))]
+    _expect(named == below[:-1], "a prefix that ends within a name does not narrow the listing")
+    if isinstance(context.tested, PagedStore):
+        paged = [at.key async for at in context.tested.list_in_pages(context.folder, _PAGE_OBJECTS)]
+        _expect(paged == keys, "a listing of several pages skips or repeats keys")
     return "listings are complete, sorted by key and include sizes"
+
+
+async def _object_ages(context: CheckContext) -> str:
+    """Sweeps compare listed times with the store's clock."""
+    await context.objects.put(context.key("o"), b"new")
+    times_ms = [at.modified_ms async for at in context.objects.list_objects(context.folder)]
+    _expect(bool(times_ms), "a written object is not listed")
+    age_ms = (await context.tested.store_time_ms() or context.clock.now_ms()) - times_ms[0]
+    _expect(age_ms <= _AGE_ERROR_MS, f"a new object is listed as {age_ms // 60_000} min old")
+    _expect(age_ms >= -_AGE_ERROR_MS, "a new object is listed without a time, or in the future")
+    return "listings say when an object was written"
 
 
 async def _deletion(context: CheckContext) -> str:
@@ -260,12 +339,34 @@ STORE_CHECKS: Final = (
     Check(name="consistency", run=_consistency),
     Check(name="ranged-reads", run=_ranged_reads),
     Check(name="checksums", run=_checksums),
+    Check(name="create", run=_create, on_failure="no segment or WAL file can be written"),
+    Check(
+        name="replace",
+        run=_replace,
+        on_failure="encryption keys cannot be rotated, and a recovery cannot take over the cluster",
+    ),
+    Check(
+        name="large-bodies",
+        run=_large_bodies,
+        on_failure="if the store or its proxy limits request sizes, raise that limit or lower"
+        " AQUIFER_STORAGE_COPYING__SINGLE_PUT_MAX_BYTES and AQUIFER_STORAGE_COPYING__PART_SIZE_BYTES",
+        deadlines=4,
+    ),
+    Check(
+        name="long-keys",
+        run=_long_keys,
+        without="topics with very long names cannot be stored",
+    ),
     Check(
         name="damaged-bodies",
         run=_damaged_bodies,
         without="corruption in transit is detected when a segment is verified or read, not when it is copied",
     ),
-    Check(name="missing-objects", run=_missing_objects),
+    Check(
+        name="missing-objects",
+        run=_missing_objects,
+        on_failure="copies need to tell a missing object from a forbidden one: let the credentials list the bucket",
+    ),
     Check(name="multipart", run=_multipart),
     Check(name="multipart-abort", run=_multipart_abort),
     Check(
@@ -296,9 +397,14 @@ STORE_CHECKS: Final = (
     Check(
         name="conditional-replace",
         run=_conditional_replace,
-        without="rewrapping during a deletion may leave a manifest without its log, which a scrub finds",
+        without="rewrapping during a deletion may leave a manifest without its log, which a scrub finds, and simultaneous recoveries may both take over the cluster",
     ),
     Check(name="listing", run=_listing),
+    Check(
+        name="object-ages",
+        run=_object_ages,
+        without="what failed copies leave behind is swept too early or never",
+    ),
     Check(name="deletion", run=_deletion),
     Check(
         name="versioning",
