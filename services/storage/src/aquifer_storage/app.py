@@ -149,6 +149,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                     STORE_CHECKS,
                     clock=SystemClock(),
                     key_prefix=settings.key_prefix,
+                    largest_body_bytes=max(
+                        settings.copying.single_put_max_bytes, settings.copying.part_size_bytes
+                    ),
                 ),
             ),
         )
