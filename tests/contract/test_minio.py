@@ -94,6 +94,7 @@ class TestRemoteStorageManager(RemoteStorageManagerContract):
 async def test_the_documented_policy_suffices_for_its_prefix_only(opened, restricted):
     async with opened(**restricted) as store:
         assert await findings(store) == {}
+        assert [each async for each in store.list_objects(PREFIX)] == []
     async with opened("cluster-b/", **restricted) as store:
         with pytest.raises(RemoteStorageUnavailableError, match="AccessDenied"):
             await store.check()
@@ -145,6 +146,8 @@ async def test_long_topic_names_fit(opened, restricted, length):
             assert [each.key async for each in store.list_objects(prefix)] == keys
         assert [await store.get(key) for key in keys] == [b"index", b"log"]
         assert await store.is_stamped(keys[1])
+        is_marked = await store.size_bytes(f"{PREFIX}_aquifer/split-keys") is not None
+        assert is_marked == (length > 232)
         assert await store.abort_uploads(keys[1]) == 1
         await store.delete(keys)
         assert [await store.size_bytes(key) for key in keys] == [None, None]

@@ -36,6 +36,7 @@ async def test_a_store_that_does_everything_passes(settings: StorageSettings) ->
         assert document["failed"] == document["degraded"] == []
         assert {each["outcome"] for each in document["checks"]} == {"ok"}
         assert len(document["checks"]) > 10
+        assert any("64 MiB" in each["message"] for each in document["checks"])
         shown = await admin(server).run("store", "check")
     assert shown.code == 0
     assert "conditional-put" in shown.out

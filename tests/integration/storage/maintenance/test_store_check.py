@@ -2,9 +2,11 @@
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from aquifer_core.errors import InternalError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
@@ -205,6 +207,41 @@ class Lagging(FilesystemObjectStore):
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
         await self.put(key, b"early")
         return await super().start_upload(key, part_size_bytes)
+
+
+class Limited(FilesystemObjectStore):
+    """Each of its faults concerns one check."""
+
+    async def put(self, key: str, data: Buffer) -> Written:
+        if len(data) > 4 << 20 or "t" * 249 in key:
+            raise InternalError("too large")
+        return await super().put(key, data)
+
+    async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
+        return Written.NOT if "/create/" in key else await super().create(key, data)
+
+    async def is_stamped(self, key: str) -> bool | None:
+        return not key.endswith("/multipart") and await super().is_stamped(key)
+
+    async def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
+        async for found in super().list_objects(prefix):
+            yield replace(found, modified_ms=found.modified_ms - HOUR_MS)
+
+    async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
+        for found in [each async for each in self.list_objects(prefix)][:page_objects]:
+            yield found
+
+
+async def test_what_would_fail_later_is_found_now(tmp_path: Path, clock: SkewedClock) -> None:
+    store = Limited(tmp_path)
+    results = await checked(store, clock)
+    await store.close()
+    assert outcomes(results, Outcome.FAILED) == ["create", "large-bodies", "listing"]
+    assert outcomes(results, Outcome.DEGRADED) == ["long-keys", "stamps", "object-ages"]
+    messages = {each.name: each.message for each in results}
+    assert "SINGLE_PUT_MAX_BYTES" in messages["large-bodies"]
+    assert "several pages" in messages["listing"]
+    assert "60 min old" in messages["object-ages"]
 
 
 async def test_a_store_that_lags_fails(tmp_path: Path, clock: SkewedClock) -> None:
