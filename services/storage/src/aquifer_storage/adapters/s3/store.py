@@ -1,84 +1,51 @@
 """Objects in a bucket of an S3 store."""
 
-import asyncio
-import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import ExitStack, aclosing
-from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from collections.abc import AsyncIterator, Callable
+from typing import Final, TypeVar
 
 import structlog
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ports import Clock
-from aquifer_core.runtime.clock import SystemClock
 from minio.datatypes import Object
-from urllib3 import BaseHTTPResponse
 
+from aquifer_storage.adapters.http_store import HttpObjectStore
 from aquifer_storage.adapters.long_keys import join_key
-from aquifer_storage.adapters.request_record import RequestRecord, RequestTotals
-from aquifer_storage.adapters.s3.client import (
-    PAGE_OBJECTS,
-    S3Client,
-    S3Options,
-    modified_ms,
-    read_piece,
-    release,
-)
+from aquifer_storage.adapters.s3.client import PAGE_OBJECTS, S3Client, S3Options, modified_ms
 from aquifer_storage.adapters.s3.errors import (
     RETRY_AFTER_MS,
-    PastEndError,
     PreconditionFailedByStoreError,
     RefusedByStoreError,
     UnsupportedByStoreError,
     translated,
 )
-from aquifer_storage.adapters.s3.hedging import Hedger, ResponseTimer
-from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
 from aquifer_storage.adapters.s3.uploads import S3Upload, upload_keys
-from aquifer_storage.adapters.worker_threads import WorkerThreads
 from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
-from aquifer_storage.domain.store_speed import StoreSpeed
 
 logger = structlog.get_logger(__name__)
 
 _T = TypeVar("_T")
 
 
-class _OpenResponse(NamedTuple):
-    body: BaseHTTPResponse
-    record: RequestRecord
-    resources: ExitStack
-
-
-class S3ObjectStore:
+class S3ObjectStore(HttpObjectStore[S3Client]):
     """Objects in one bucket; implements `domain.ports.ObjectStore`.
 
     Deletes one by one: batches are refused by some stores, and a segment has three objects.
-
-    Wait for a connection here, not in a thread that its holder may need. Streaming reads hold a
-    connection at their reader's pace, so they get at most three quarters of the pool.
     """
 
     backend: Final = "s3"
 
     def __init__(self, options: S3Options, *, clock: Clock | None = None) -> None:
-        self._options = options
-        self._clock = clock or SystemClock()
-        self._client = S3Client(options)
-        self._limits = RequestLimits(
+        super().__init__(
             self.backend,
-            most=options.connections,
-            stall_timeout_s=options.retry_timeout_s,
-            clock=self._clock,
+            S3Client(options),
+            connections=options.connections,
+            hedge_ratio=options.hedge_ratio,
+            retry_timeout_s=options.retry_timeout_s,
+            clock=clock,
         )
-        self._connections = asyncio.Semaphore(options.connections)
-        self._read_connections = asyncio.Semaphore(max(1, options.connections * 3 // 4))
-        self._threads = WorkerThreads(options.connections, "s3")
+        self._options = options
         self._knows_conditions = True
-        self.speed = StoreSpeed(options.connections)
-        self._hedger = Hedger(self.speed.latency_s, options.hedge_ratio)
-        self.totals = RequestTotals(self.backend)
 
     async def put(self, key: str, data: Buffer) -> Written:
         """Write or overwrite an object."""
@@ -146,39 +113,6 @@ class S3ObjectStore:
         """Keys under a prefix that have an incomplete multipart upload."""
         return upload_keys(self, prefix)
 
-    async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object."""
-        if length_bytes == 0:
-            return b""
-        return await self._hedger.run(
-            lambda timer: self.request(
-                "get_object", key, lambda client: client.get(key, position, length_bytes, timer)
-            )
-        )
-
-    async def read(
-        self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges with one request, resuming if it is interrupted."""
-        retries = Retries(self._options.retry_timeout_s, self._clock)
-        done = 0
-        while done < len(lengths_bytes):
-            credentials = self._client.credentials()
-            start = position + sum(lengths_bytes[:done])
-            ranges = self._read_once(key, start, lengths_bytes[done:], retries.attempt)
-            try:
-                async with aclosing(ranges):
-                    async for data in ranges:
-                        yield data
-                        done += 1
-            except PastEndError:
-                for _ in lengths_bytes[done:]:
-                    yield b""
-                return
-            except RemoteStorageUnavailableError as error:
-                is_resigned = credentials is not self._client.credentials()
-                await retries.pause(error, is_resigned=is_resigned)
-
     async def size_bytes(self, key: str) -> int | None:
         """Size of an object; None if it does not exist."""
         return await self._head(key, lambda client: client.size_bytes(key))
@@ -205,11 +139,6 @@ class S3ObjectStore:
             f"{key} is readable, but a request for its size reports it missing",
             retry_after_ms=RETRY_AFTER_MS,
         )
-
-    async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects, in this order."""
-        for key in keys:
-            await self._delete(key)
 
     def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
         """Objects whose keys begin with a prefix, in the order of their keys."""
@@ -256,38 +185,6 @@ class S3ObjectStore:
             "put_object", key, lambda client: client.refuses_damage(key, data), len(data)
         )
 
-    async def close(self) -> None:
-        """Release threads and connections."""
-        await self._limits.close()
-        await self._hedger.close()
-        self._threads.close()
-        self._client.close()
-
-    async def request(
-        self,
-        operation: str,
-        key: str,
-        call: Callable[[S3Client], _T],
-        sent_bytes: int = 0,
-    ) -> _T:
-        """Make a request in a thread, with retries until the timeout."""
-        retries = Retries(self._options.retry_timeout_s, self._clock)
-        while True:
-            credentials = self._client.credentials()
-            try:
-                async with self._limits.of(operation).slot(), self._connections:
-                    with self.totals.record(operation, key, attempt=retries.attempt) as record:
-                        started_s = time.monotonic()
-                        answer = await self._run(operation, key, call)
-                        if operation == "upload_part":
-                            self.speed.uploaded(sent_bytes, time.monotonic() - started_s)
-                        record.sent(sent_bytes)
-                        record.received(len(answer) if isinstance(answer, bytes) else 0)
-                return answer
-            except RemoteStorageUnavailableError as error:
-                is_resigned = credentials is not self._client.credentials()
-                await retries.pause(error, is_resigned=is_resigned)
-
     async def _put(self, key: str, data: Buffer, etag: str | None) -> Written:
         is_confirmed = await self.request(
             "put_object", key, lambda client: client.put(key, data, instead_of=etag), len(data)
@@ -297,12 +194,6 @@ class S3ObjectStore:
     async def _get_with_etag(self, key: str) -> tuple[bytes, str | None]:
         return await self.request("get_object", key, lambda client: client.get_with_etag(key))
 
-    async def _delete(self, key: str) -> None:
-        try:
-            await self.request("delete_object", key, lambda client: client.remove(key))
-        except RemoteResourceNotFoundError:
-            return
-
     async def _page(self, prefix: str, start_after: str, page_objects: int) -> list[Object]:
         return await self.request(
             "list_objects",
@@ -310,56 +201,8 @@ class S3ObjectStore:
             lambda client: client.list_page(prefix, start_after, page_objects),
         )
 
-    async def _read_once(
-        self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
-    ) -> AsyncGenerator[bytes, None]:
-        """Read ranges with one request."""
-        total_bytes = sum(lengths_bytes)
-        async with self._read_connections:
-            opened = await self._hedger.run(
-                partial(self._open, key, position, total_bytes, attempt),
-                discard=lambda response: response.resources.close(),
-            )
-            body, record, resources = opened
-            started_s, left_bytes = time.monotonic(), total_bytes
-            with resources:
-                try:
-                    for length_bytes in lengths_bytes:
-                        data = await self._run(
-                            "get_object",
-                            key,
-                            lambda _: read_piece(body, length_bytes),  # noqa: B023
-                        )
-                        record.received(len(data))
-                        left_bytes -= len(data)
-                        if not left_bytes:  # the caller need not resume us after the last range
-                            self.speed.downloaded(total_bytes, time.monotonic() - started_s)
-                            resources.close()
-                        yield data
-                except RemoteStorageUnavailableError as error:
-                    self._limits.of("get_object").lower(error)
-                    raise
-
-    async def _open(
-        self, key: str, position: int, size_bytes: int, attempt: int, timer: ResponseTimer
-    ) -> _OpenResponse:
-        """Send a GET. The permit is released when the response starts, since the reader sets the pace from then on."""
-
-        def send(client: S3Client) -> BaseHTTPResponse:
-            with timer:
-                body = client.open(key, position, size_bytes)
-            resources.callback(release, body)  # here, as a cancelled caller gets no result
-            return body
-
-        with ExitStack() as resources:
-            async with self._limits.of("get_object").slot():
-                await self._connections.acquire()
-                resources.callback(self._connections.release)
-                record = resources.enter_context(
-                    self.totals.record("get_object", key, attempt=attempt)
-                )
-                body = await self._run("get_object", key, send)
-            return _OpenResponse(body, record, resources.pop_all())
+    def _credentials(self) -> object:
+        return self._client.credentials()
 
     async def _run(self, operation: str, key: str, call: Callable[[S3Client], _T]) -> _T:
         try:
