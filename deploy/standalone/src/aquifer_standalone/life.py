@@ -112,6 +112,7 @@ class ProcessRun:
         except TimeoutError:
             logger.info("process_killed", process=self._spec.name, grace_s=self._spec.stop_grace_s)
         finally:
-            with contextlib.suppress(ProcessLookupError):
+            # macOS reports EPERM for a group that holds only zombies.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._process.pid, signal.SIGKILL)
         await self._process.wait()

@@ -54,6 +54,11 @@ def fsync_path(path: Path) -> None:
         os.close(descriptor)
 
 
+def fsync_data(descriptor: int) -> None:
+    """Makes an open file's content and size durable. macOS has no `fdatasync`. Blocks."""
+    getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
 def _fsync(descriptor: int, path: Path) -> None:
     if SCRATCH_NAME not in path.parts:
         os.fsync(descriptor)

@@ -84,7 +84,7 @@ class WorkerProcesses:
         Returns:
             In every worker: its heartbeat, at once. In the parent: the exit code, when all workers have ended.
         """
-        woken, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        woken, waker = _nonblocking_pipe()
         before = {number: signal.signal(number, self._note) for number in _SIGNALS}
         old_waker = signal.set_wakeup_fd(waker, warn_on_full_buffer=False)
 
@@ -137,7 +137,7 @@ class WorkerProcesses:
     def _fork(self, slot: _Slot) -> Heartbeat | None:
         """Start a worker. Returns its heartbeat in the child, and None in the parent."""
         try:
-            beats, beat = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+            beats, beat = _nonblocking_pipe()
         except OSError as error:
             self._not_started(slot, error)
             return None
@@ -264,6 +264,14 @@ def shared_address(listen: str) -> Iterator[str]:
                 metadata={"key": "grpc.listen"},
             ) from error
         yield f"{host}:{taken.getsockname()[1]}"
+
+
+def _nonblocking_pipe() -> tuple[int, int]:
+    """macOS has no `pipe2`."""
+    ends = os.pipe()
+    for end in ends:
+        os.set_blocking(end, False)
+    return ends
 
 
 def _forked() -> int | OSError:

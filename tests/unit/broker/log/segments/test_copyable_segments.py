@@ -40,6 +40,22 @@ async def test_a_rolled_segment_is_offered_once_it_is_on_the_disk(
         assert log.copyable_segments() == log.rolled_segments()
 
 
+async def test_without_fdatasync_a_segment_is_offered_after_fsync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "fdatasync")
+    async with _manager(tmp_path) as manager:
+        log = await manager.open_log(_TIP, _CONFIG)
+        await log.append(client_batch(5), leader_epoch=0)
+        held = HeldCall(monkeypatch, "fsync", lambda path: path.endswith(".log"))
+        await log.roll_active()
+        await held.wait_reached()
+        assert log.copyable_segments() == []
+
+        held.let_go()
+        await eventually(lambda: len(log.copyable_segments()) == 1)
+
+
 async def test_segments_unflushed_by_crash_are_offered_after_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,13 +1,12 @@
 """Flushes logs to disk in worker threads."""
 
-import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
 from aquifer_core.formats.log_dir.segment_files import LEADER_EPOCH_CHECKPOINT_NAME
 
-from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
+from aquifer_broker.log.atomic_file import fsync_data, fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.producers.snapshots import snapshot_path
@@ -85,7 +84,7 @@ def _write_epochs(state: LogState, text: bytes) -> None:
 
 def _fsync(state: LogState, segments: Sequence[LogSegment], descriptors: Sequence[int]) -> None:
     for segment, descriptor in zip(segments, descriptors, strict=True):
-        os.fdatasync(descriptor)
+        fsync_data(descriptor)
         segment.fsync_indexes()
         fsync_path(snapshot_path(state.directory, segment.base_offset))
     fsync_path(state.directory / SYNCED_EPOCH_NAME)

@@ -1,6 +1,5 @@
 """Partial and full log truncation."""
 
-import os
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +11,7 @@ from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.producers.state import ProducerState
 
 from aquifer_broker.log.append.flush import save_leader_epochs
-from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
+from aquifer_broker.log.atomic_file import fsync_data, fsync_directory, write_atomically
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.producers.snapshots import (
     rebuild_producer_state,
@@ -81,7 +80,7 @@ def _drop_tail(state: LogState, offset: int, producers: ProducerState) -> None:
 
 def _fsync_tail(directory: Path, descriptor: int) -> None:
     fsync_directory(directory)
-    os.fdatasync(descriptor)
+    fsync_data(descriptor)
 
 
 async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
