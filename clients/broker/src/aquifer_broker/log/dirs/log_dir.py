@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Callable
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
@@ -131,6 +132,11 @@ class LogDir:
             for path in self.path.iterdir()
             if path.is_dir() and path.name.endswith((DELETE_SUFFIX, FUTURE_SUFFIX))
         ]
+
+    @cached_property
+    def ignores_case(self) -> bool:
+        """Whether names that differ only in case are one file, as is the default on macOS."""
+        return os.path.exists(self.path / META_PROPERTIES_NAME.upper())
 
     def create_partition(self, topic: str, partition: int, topic_id: KafkaUuid) -> Path:
         """Creates the directory of a new partition. Blocks.

@@ -170,7 +170,8 @@ class LogDirSet:
             is_new: It has certainly never been on this broker.
 
         Raises:
-            LogStorageError: It is offline, or all are; or it may be in an unreadable dir.
+            LogStorageError: It is offline, or all are; or it may be in an unreadable dir; or
+                another partition has its directory name.
             InvalidConfigurationError: The requested dir is not in `log.dirs`.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
@@ -184,10 +185,13 @@ class LogDirSet:
                 f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._missing)}",
             )
         if wanted is not None:
-            return self.find(wanted)
+            home = self.find(wanted)
+            self._check_name_is_free(home, key)
+            return home
         if not self.online:
             raise LogStorageError("every log dir is offline")
         home = min(self.online, key=lambda each: len(self._load[each]))
+        self._check_name_is_free(home, key)
         self._count_in(home, key)
         return home
 
@@ -288,6 +292,18 @@ class LogDirSet:
             cluster_id=self._cluster_id,
             on_offline=lambda guard: self._on_offline(guard.path),
         )
+
+    def _check_name_is_free(self, home: LogDir, key: _Key) -> None:
+        if not home.ignores_case:
+            return
+        topic, partition = key
+        for other, number in tuple(self._load[home]):
+            if number == partition and other != topic and other.lower() == topic.lower():
+                self._refuse(
+                    key,
+                    f"topics {topic!r} and {other!r} would share a directory in {home.path}, whose"
+                    " file system ignores case: delete the new topic and choose another name",
+                )
 
     def _refuse(self, key: _Key, why: str) -> NoReturn:
         self._refused[key] = why
