@@ -26,6 +26,7 @@ from sqlalchemy.pool import NullPool
 
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
+from aquifer_metadata.adapters.postgres.engine.server import describe_server
 from aquifer_metadata.adapters.postgres.engine.session import (
     SEARCH_PATH_MARK,
     apply_local_settings,
@@ -76,11 +77,13 @@ async def migrate(
         index_wait_s: how long an index build waits for other transactions; it does not block them.
 
     Raises:
+        InvalidConfigurationError: PostgreSQL is too old, or the revision is unknown.
         PreconditionError: the schema is newer than this service knows, another migration holds the lock, or a table is in
             use for longer than the lock timeout.
         RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry resumes.
     """
     async with Database(options) as database:
+        (await database.read(describe_server)).check()
         found = await database.read(lambda connection: connection.run_sync(_current_revision))
     if revision == "head" and found == head_revision():
         logger.info("schema_migrated", revision=revision)
@@ -116,11 +119,16 @@ async def migrate(
 
 
 async def check_schema(database: Database) -> None:
-    """Makes sure that the schema is exactly the one this service was written for.
+    """Makes sure that the schema is exactly the one this service was written for, and logs the server's shortcomings.
 
     Raises:
+        InvalidConfigurationError: PostgreSQL is too old.
         PreconditionError: the revision differs (SCHEMA_MISMATCH); the message gives the remedy.
     """
+    server = await database.read(describe_server)
+    server.check()
+    for problem in server.warnings():
+        logger.warning("database_unsuitable", problem=problem)
     found = await database.read(lambda connection: connection.run_sync(_current_revision))
     expected = head_revision()
     if found == expected:

@@ -36,7 +36,8 @@ def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
     for option in psycopg.pq.Conninfo.get_defaults():
         if option.val and option.keyword.decode() in defaults:
             defaults[option.keyword.decode()] = option.val.decode()
-    return defaults | given
+    # psycopg writes JSON as UTF-8 whatever the encoding, and returns bytes for SQL_ASCII.
+    return defaults | given | {"client_encoding": "UTF8"}
 
 
 def engine_url(parameters: Mapping[str, Any]) -> URL:

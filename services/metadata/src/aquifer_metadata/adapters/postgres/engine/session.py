@@ -4,7 +4,9 @@ A transaction pooler rejects startup options and may run each transaction on a d
 outlive a transaction: no setting, prepared statement, advisory lock or LISTEN.
 """
 
+import json
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final, Literal
 
 import psycopg
@@ -53,7 +55,11 @@ def create_engine(
         **engine_options: passed to SQLAlchemy.
     """
     engine = create_async_engine(
-        engine_url(parameters), connect_args=dict(parameters), **engine_options
+        engine_url(parameters),
+        connect_args=dict(parameters),
+        # A SQL_ASCII database stores any UTF-8, but rejects escapes of it in jsonb.
+        json_serializer=partial(json.dumps, ensure_ascii=False),
+        **engine_options,
     )
 
     async def configure(connection: psycopg.AsyncConnection[Any], info: dict[str, Any]) -> None:
