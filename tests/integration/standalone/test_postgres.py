@@ -13,8 +13,10 @@ import psycopg
 import pytest
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.postgres_programs import preferred_programs
 from aquifer_standalone.process import ChildProcess, ProcessState
 from aquifer_standalone.readiness import postgres_ready, tcp_open
+from fixtures.metadata.postgres import debian_programs
 from fixtures.polling import eventually
 
 
@@ -84,6 +86,23 @@ async def test_data_survives_a_stop_and_a_start_on_another_port(tmp_path: Path) 
         await _write(first.dsn)
     second = _server(tmp_path)
     assert second.dsn != first.dsn
+    async with ChildProcess(second.spec(), log_dir=tmp_path / "logs"):
+        assert await _read(second.dsn) == "water"
+
+
+async def test_data_of_the_server_on_path_opens_without_that_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    installed = debian_programs()
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", str(installed), prepend=os.pathsep)
+        programs = preferred_programs(tmp_path)
+    assert programs == installed
+    first = EmbeddedPostgres(tmp_path, hold_port(), fsync=False, programs=programs)
+    async with ChildProcess(first.spec(), log_dir=tmp_path / "logs"):
+        await _write(first.dsn)
+    second = _server(tmp_path)
+    assert second.spec().argv[0] == str(installed / "postgres")
     async with ChildProcess(second.spec(), log_dir=tmp_path / "logs"):
         assert await _read(second.dsn) == "water"
 

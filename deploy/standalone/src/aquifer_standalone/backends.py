@@ -32,7 +32,7 @@ class Store(StrEnum):
 
 
 class Database(StrEnum):
-    """PostgreSQL from its wheel, or the one that `AQUIFER_METADATA_DATABASE__DSN` names."""
+    """PostgreSQL from PATH or its wheel, or the one that `AQUIFER_METADATA_DATABASE__DSN` names."""
 
     EMBEDDED = "embedded"
     EXISTING = "existing"

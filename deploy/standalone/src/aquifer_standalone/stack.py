@@ -26,6 +26,7 @@ from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.minio_server import MinioServer
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports, release_all
 from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.postgres_programs import preferred_programs
 from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import grpc_serving, kafka_serving, tcp_open
 from aquifer_standalone.s3 import PORT_COUNT as S3_PORT_COUNT
@@ -326,7 +327,12 @@ class Stack:
     def _postgres_server(self) -> EmbeddedPostgres | None:
         if not self.runs("postgres"):
             return None
-        return EmbeddedPostgres(self._root, self._ports["postgres"][0], fsync=self.settings.fsync)
+        return EmbeddedPostgres(
+            self._root,
+            self._ports["postgres"][0],
+            fsync=self.settings.fsync,
+            programs=preferred_programs(self._root),
+        )
 
     def _s3_server(self) -> EmbeddedS3 | MinioServer | None:
         if not self.runs("s3"):
