@@ -3,6 +3,9 @@
 SHELL := bash
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 BIN := .venv/bin
+# The pins of these packages have no wheels for some Macs. There, pip takes the newest release that has one.
+UNPINNED_ON_MACOS := argon2-cffi-bindings|cryptography|google-re2
+PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constraints-macos.txt,-c constraints.txt)
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
 SOURCES := libs services clients deploy tests protos/generate.py
@@ -32,8 +35,9 @@ setup: .venv/installed ## Create .venv with all packages (editable) and tools
 .venv/installed: requirements-dev.txt constraints.txt $(addsuffix /pyproject.toml,$(MEMBERS))
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Aquifer needs Python 3.11 or newer; set PYTHON=...")'
 	$(PYTHON) -m venv .venv
-	$(BIN)/python -m pip install -q --disable-pip-version-check -c constraints.txt hatchling editables
-	$(BIN)/python -m pip install -q --disable-pip-version-check --no-build-isolation -c constraints.txt -r requirements-dev.txt
+	@grep -vE '^($(UNPINNED_ON_MACOS))==' constraints.txt > .venv/constraints-macos.txt
+	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables
+	$(BIN)/python -m pip install -q --disable-pip-version-check --no-build-isolation $(PINS) -r requirements-dev.txt
 	@touch $@
 lock: setup ## Refresh constraints.txt from what is installed
 	{ echo '# Every third-party version the project is built and tested with. Refresh with `make lock`.'; \
