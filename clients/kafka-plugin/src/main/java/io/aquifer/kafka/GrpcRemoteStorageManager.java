@@ -7,6 +7,7 @@ import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.previous.PreviousManager;
 import io.aquifer.kafka.previous.SegmentOwners;
+import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.storage.FailureThrottle;
 import io.aquifer.kafka.storage.StorageClient;
@@ -30,7 +31,7 @@ import org.slf4j.LoggerFactory;
  * Kafka's {@link RemoteStorageManager} on Aquifer's storage services.
  *
  * <p>Thread-safe. Data methods throw only {@link RemoteStorageException} or its not-found subclass. An interrupt
- * cancels the call and leaves the thread's interrupt flag set.
+ * cancels the call and leaves the thread's interrupt flag set, unless it is a read that finishes within its {@link InterruptGrace}.
  */
 public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteStorageManager.class);
@@ -50,7 +51,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     }
 
     /**
-     * Reads the properties below {@code rsm.config.}; nothing is connected yet, so the services may start later than the broker.
+     * Reads the properties below {@code rsm.config.}; connects in the background, so the services may start later than the broker.
      *
      * @throws ConfigException if a property is missing or invalid.
      */
@@ -63,6 +64,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
             StorageClient client = new StorageClient(settings);
             Telemetry telemetry = new Telemetry(settings, "GrpcRemoteStorageManager");
             client.showIn(telemetry);
+            client.connect();
             parts = new Parts(client, telemetry, previous, new SegmentOwners(client));
             LOG.info("Aquifer storage at {} (TLS: {})", settings.endpoints(), settings.tls());
         } catch (SettingsException error) {
@@ -112,12 +114,12 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
                 Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
                 return previous.isPresent()
                         ? previous.get().fetchIndex(metadata, indexType)
-                        : new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType));
+                        : InterruptGrace.finished(new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType)));
             } catch (Exception error) {
                 RemoteStorageException failure = operation.failed(StorageErrors.of(
                         "fetching the " + indexType + " index of " + metadata.remoteLogSegmentId(), error));
                 boolean isExpected = indexType == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
-                throw isExpected ? failure : failures.delay(startNanos, failure);
+                throw isExpected ? InterruptGrace.finished(failure) : failures.delay(startNanos, failure);
             }
         }
     }
@@ -159,7 +161,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         try {
             Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
             if (previous.isEmpty()) {
-                return failures.wrap(startNanos, ready.client().fetch(operation, metadata, start, endInclusive));
+                return InterruptGrace.finished(failures.wrap(startNanos, ready.client().fetch(operation, metadata, start, endInclusive)));
             }
             InputStream stream = previous.get().fetch(metadata, start, endInclusive);
             operation.close();

@@ -9,6 +9,7 @@ import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.Endpoints;
+import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
@@ -21,6 +22,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.errors.ReplicaNotAvailableException;
@@ -92,7 +94,7 @@ public final class MetadataClient implements AutoCloseable {
 
     /** The finished segment that holds the offset in the epoch. */
     public Optional<RemoteLogSegmentMetadata> find(TopicIdPartition partition, int epoch, long offset) throws RemoteStorageException {
-        return loaded(partition).find(epoch, offset);
+        return loaded(partition, true).find(epoch, offset);
     }
 
     /** The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. */
@@ -147,14 +149,28 @@ public final class MetadataClient implements AutoCloseable {
     }
 
     private PartitionView loaded(TopicIdPartition partition) throws RemoteStorageException {
+        return loaded(partition, false);
+    }
+
+    private PartitionView loaded(TopicIdPartition partition, boolean isForRead) throws RemoteStorageException {
         PartitionView view = views.view(partition).orElseThrow(() ->
                 new RemoteResourceNotFoundException(partition + " is not assigned to this broker"));
-        try {
-            if (!view.awaitReady(readyWaitNanos)) {
-                // Kafka's own manager throws this, and clients retry it; they treat a RemoteStorageException as an
-                // unknown error.
-                throw new ReplicaNotAvailableException("the metadata of " + partition + " is still loading");
+        InterruptGrace.Wait<PartitionView, RuntimeException> ready = nanos -> {
+            if (!view.awaitReady(nanos)) {
+                throw new TimeoutException();
             }
+            return view;
+        };
+        try {
+            if (isForRead) {
+                InterruptGrace.await(readyWaitNanos, ready);
+            } else {
+                ready.upTo(readyWaitNanos);
+            }
+        } catch (TimeoutException error) {
+            // Kafka's own manager throws this, and clients retry it; they treat a RemoteStorageException as an
+            // unknown error.
+            throw new ReplicaNotAvailableException("the metadata of " + partition + " is still loading");
         } catch (InterruptedException error) {
             Thread.currentThread().interrupt();
             throw new RemoteStorageException("interrupted while the metadata of " + partition + " was loading", error);

@@ -27,6 +27,11 @@ public final class Endpoint {
         return channel;
     }
 
+    /** Starts connecting, without waiting. */
+    public void connect() {
+        channel.connect();
+    }
+
     /**
      * Reconnects a failed channel now, skipping gRPC's backoff of up to two minutes.
      *

@@ -73,6 +73,11 @@ final class RenewedChannel extends Channel {
         return newest().channel.authority();
     }
 
+    /** Starts connecting, without waiting. */
+    void connect() {
+        newest().channel.getState(true);
+    }
+
     /**
      * Reconnects a failed channel now, skipping gRPC's backoff of up to two minutes.
      *

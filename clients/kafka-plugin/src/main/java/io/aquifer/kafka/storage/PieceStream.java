@@ -1,5 +1,6 @@
 package io.aquifer.kafka.storage;
 
+import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
@@ -41,7 +42,7 @@ final class PieceStream implements AutoCloseable {
             return null;
         }
         try {
-            Piece piece = call.read(stall.toNanos(), TimeUnit.NANOSECONDS);
+            Piece piece = InterruptGrace.<Piece, StatusException>await(stall.toNanos(), nanos -> call.read(nanos, TimeUnit.NANOSECONDS));
             if (piece == null) {
                 ended = true;
                 if (position < leastEnd) {

@@ -10,6 +10,7 @@ import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.Caller;
+import io.aquifer.kafka.rpc.Endpoint;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
@@ -43,7 +44,7 @@ public final class StorageClient implements AutoCloseable {
     private final Duration fetchDeadline;
     private final Duration stall;
 
-    /** A client; nothing is connected before the first call. */
+    /** A client; nothing is connected before {@link #connect} or the first call. */
     public StorageClient(Settings settings) {
         endpoints = Endpoints.open(settings);
         caller = new Caller(endpoints, settings);
@@ -55,6 +56,11 @@ public final class StorageClient implements AutoCloseable {
                 settings.number(Property.FETCH_KEEP_BYTES),
                 settings.number(Property.FETCH_WINDOW_BYTES) + PIECE_BYTES,
                 fetchDeadline.dividedBy(2));
+    }
+
+    /** Starts connecting to every endpoint, so that the first read does not spend its fetch's wait on loading Netty and on handshakes. */
+    public void connect() {
+        endpoints.all().forEach(Endpoint::connect);
     }
 
     /**

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.aquifer.kafka.GrpcRemoteStorageManager;
 import io.aquifer.kafka.support.BuiltSegment;
+import io.aquifer.kafka.support.Eventually;
 import io.aquifer.kafka.support.ScriptedStorage;
 import io.grpc.Metadata;
 import io.grpc.Status;
@@ -183,7 +184,26 @@ class StorageCallsTest {
     }
 
     @Test
-    void anInterruptEndsAFetch() throws Exception {
+    void theConnectionIsMadeBeforeTheFirstCall() throws Exception {
+        Eventually.eventually("it has connected", () -> service.connections.get() == 1);
+        assertEquals(List.of(), service.headers);
+    }
+
+    @Test
+    void anInterruptedReadFinishesAndClearsTheFlag() throws Exception {
+        Thread.currentThread().interrupt();
+        try (InputStream stream = manager.fetchLogSegment(segment.metadata(), 0)) {
+            assertFalse(Thread.currentThread().isInterrupted());
+            Thread.currentThread().interrupt();
+            assertArrayEquals(log, stream.readAllBytes());
+            assertFalse(Thread.currentThread().isInterrupted());
+        } finally {
+            Thread.interrupted();
+        }
+    }
+
+    @Test
+    void anInterruptEndsAFetchFromASilentService() throws Exception {
         assertInterruptible(() -> manager.fetchLogSegment(segment.metadata(), 0));
     }
 
