@@ -68,6 +68,13 @@ def test_other_artefacts_have_that_version(file, pattern):
     assert set(re.findall(pattern, (ROOT / file).read_text(), re.M)) == {__version__}
 
 
+@pytest.mark.parametrize("page", ["clients/kafka-plugin/README.md", "deploy/kafka/README.md"])
+def test_the_plugin_pages_give_the_java_that_it_is_compiled_for(page):
+    pom = (ROOT / "clients/kafka-plugin/pom.xml").read_text()
+    [release] = re.findall(r"<maven.compiler.release>(\d+)<", pom)
+    assert f"must run on Java {release} or newer" in (ROOT / page).read_text()
+
+
 def test_the_upgrade_page_gives_the_schema_of_that_version():
     newest = max(file.name[:4] for file in ROOT.glob("services/metadata/**/versions/0*.py"))
     page = (ROOT / "docs/upgrading.md").read_text()
