@@ -6,7 +6,7 @@ import java.util.concurrent.TimeoutException;
 /**
  * Lets a read finish after an interrupt.
  *
- * <p>Kafka 3.9 interrupts its reader thread when a fetch has waited for {@code remote.fetch.max.wait.ms}, by when the consumer has had an
+ * <p>Kafka 3.9 and 4.0 interrupt the reader when a fetch has waited for {@code remote.fetch.max.wait.ms}, by when the consumer has had an
  * empty response. If the read then fails, Kafka logs an error, and the next fetch starts over without the indexes. A read that finishes
  * must not leave the flag set either: Kafka goes on with file channels, which an interrupt closes (KAFKA-15931).
  */
