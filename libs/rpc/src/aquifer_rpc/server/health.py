@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final
+from typing import Any, Final
 
 import structlog
 from grpc_health.v1 import health, health_pb2
@@ -19,24 +19,43 @@ _UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(**semconv.PROBE_UP.ar
 Probe = Callable[[], Awaitable[None]]
 
 
+class _Servicer(health.aio.HealthServicer):
+    def __init__(self, before_check: Callable[[], Awaitable[None]]) -> None:
+        super().__init__()
+        self._before_check = before_check
+
+    async def Check(  # noqa: N802
+        self, request: health_pb2.HealthCheckRequest, context: Any
+    ) -> health_pb2.HealthCheckResponse:
+        await self._before_check()
+        return await super().Check(request, context)
+
+
 class Readiness:
     """SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
 
     The overall status (empty name) and that of every service move together: a service that lacks one dependency is not
-    ready for any of its RPCs.
+    ready for any of its RPCs. Only the overall status also needs `is_process_ready`.
     """
 
-    def __init__(self, probes: Mapping[str, Probe], *, probe_deadline_s: float) -> None:
-        self.servicer = health.aio.HealthServicer()
+    def __init__(
+        self,
+        probes: Mapping[str, Probe],
+        *,
+        probe_deadline_s: float,
+        is_process_ready: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self.servicer = _Servicer(self._announce_overall)
         self.ready = False
+        self._is_process_ready = is_process_ready
         self._probes = dict(probes)
         self._deadline_s = probe_deadline_s
-        self._names: tuple[str, ...] = ("",)
+        self._names: tuple[str, ...] = ()
         self._up: dict[str, bool] = {}
 
     async def begin(self, service_names: Iterable[str]) -> None:
         """Announces the services as NOT_SERVING."""
-        self._names = ("", *service_names)
+        self._names = tuple(service_names)
         await self._announce(False)
 
     async def probe(self) -> None:
@@ -55,6 +74,11 @@ class Readiness:
         self.ready = ready
         for name in self._names:
             await self.servicer.set(name, _SERVING if ready else _NOT_SERVING)
+        await self._announce_overall()
+
+    async def _announce_overall(self) -> None:
+        ready = self.ready and self._is_process_ready()
+        await self.servicer.set("", _SERVING if ready else _NOT_SERVING)
 
     async def _ask(self, name: str) -> bool:
         error: Exception | None = None

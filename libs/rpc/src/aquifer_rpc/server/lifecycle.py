@@ -59,6 +59,7 @@ class GrpcServer:
         decoders: Mapping[str, Decoder] | None = None,
         guard: CallGuard | None = None,
         before_draining: Callable[[], Awaitable[None]] | None = None,
+        is_process_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         """Configures the server without binding.
 
@@ -71,6 +72,8 @@ class GrpcServer:
             decoders: custom request decoders, by full method name.
             guard: surrounds every authorized RPC, except those of health and reflection.
             before_draining: runs first when the server stops, while RPCs are still served.
+            is_process_ready: whether the rest of the process is ready. It decides only the overall
+                health status, not that of the services. Every health check calls it.
         """
         self.port = 0
         self._settings = settings
@@ -84,7 +87,11 @@ class GrpcServer:
             authorizer=self._authorizer,
             guard=guard,
         )
-        self._readiness = Readiness(probes or {}, probe_deadline_s=settings.probe_deadline_s)
+        self._readiness = Readiness(
+            probes or {},
+            probe_deadline_s=settings.probe_deadline_s,
+            is_process_ready=is_process_ready,
+        )
         self._tls_files: TlsFiles | None = None
         self._server: grpc.aio.Server | None = None
         self._stack = AsyncExitStack()
