@@ -61,6 +61,8 @@ _BROKER = (
     Column(key="error", header="ERROR", wraps=True),
 )
 _MAX_ROWS = 20
+# A broker's overall status is NOT_SERVING while it catches up, although it is not down.
+_LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"
 _UNHEALTHY = (
     Column(key="topic", header="TOPIC"),
     Column(key="partition", header="PARTITION", justify="right"),
@@ -204,11 +206,11 @@ async def _service(session: Session, peer: Peer) -> Document:
     return row
 
 
-async def _health(peer: Peer) -> Document:
-    """State of a gRPC server: `serving`, `not serving` or `unreachable`."""
+async def _health(peer: Peer, service: str = "") -> Document:
+    """State of a gRPC server, or of one of its services: `serving`, `not serving` or `unreachable`."""
     stub: Any = health_pb2_grpc.HealthStub(peer.channel)
     try:
-        request = health_pb2.HealthCheckRequest()
+        request = health_pb2.HealthCheckRequest(service=service)
         answer = await call_unary(stub.Check, request, deadline_s=peer.timeout_s, retry=False)
     except AquiferError as error:
         return {"state": "unreachable", "error": cause(error)}
@@ -267,7 +269,7 @@ async def _broker(session: Session, broker: cluster_pb2.Broker) -> Document:
     address, error = await kafka_address(broker, session.options.timeout_s)
     log_service: Document = {"state": None, "error": None}
     if broker.broker_log_address:
-        log_service = await _health(session.broker(broker.broker_log_address))
+        log_service = await _health(session.broker(broker.broker_log_address), _LOG_SERVICE)
     return {
         "broker_id": broker.broker_id,
         "alive": broker.alive,
