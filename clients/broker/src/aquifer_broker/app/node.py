@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -36,6 +37,7 @@ from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.recovery import DATABASE_REPLACED, report_local_logs
+from aquifer_broker.cluster.rejoining import Rejoining
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
@@ -164,7 +166,8 @@ class BrokerNode:
         base = await parts.foundation(
             starting, dynamic, clock=self._clock, view=self.view, metadata=metadata, logs=logs
         )
-        base = replace(base, metadata_channel=channel)
+        is_ready = partial(self._is_ready, logs, Rejoining(self.config.node_id, self.view))
+        base = replace(base, metadata_channel=channel, is_ready=is_ready)
         components = await start_components(
             starting,
             base,
@@ -242,6 +245,15 @@ class BrokerNode:
             logger.warning("leadership_not_handed_over", error=str(error))
         else:
             await self.view.wait_until(handed_over, _HANDOVER_WAIT_S)
+
+    def _is_ready(self, logs: LogManager, rejoining: Rejoining) -> bool:
+        """Whether the cluster can rely on this broker while another one restarts."""
+        return (
+            self._serving.is_set()
+            and not self.stopping.is_set()
+            and any(online for *_, online in logs.log_dir_states())
+            and rejoining.is_complete()
+        )
 
     def _registered(self, broker_epoch: int) -> None:
         self.services.logs.registered_as(broker_epoch)

@@ -1,6 +1,6 @@
 """Builds the components of every broker, whether or not it has tiered storage."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -40,6 +40,7 @@ class Foundation:
 
     Attributes:
         metadata_channel: It presents the database position. None if `metadata` is not the service.
+        is_ready: The broker's answer to a health check.
     """
 
     config: BrokerConfig
@@ -49,6 +50,7 @@ class Foundation:
     logs: LogManager
     partitions: HostedPartitions
     metadata_channel: Channel | None = None
+    is_ready: Callable[[], bool] = lambda: True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -135,6 +135,7 @@ async def start_remote_storage(
         metadata_class=metadata_class,
         hot=hot,
         released_tails=released_tails,
+        is_broker_ready=base.is_ready,
     )
     return RemoteStorage(await running.enter_async_context(tiering), keeper, store)
 

@@ -89,6 +89,7 @@ class TieringComponents:
         hot: HotTraffic,
         released_tails: ReleasedTails | None = None,
         make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure,
+        is_broker_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         """Nothing is made yet.
 
@@ -99,6 +100,7 @@ class TieringComponents:
             metadata_class: `remote.log.metadata.manager.class.name`, likewise.
             hot: Traffic that has priority over remote reads.
             released_tails: None if this broker cannot reach WAL files.
+            is_broker_ready: The overall health status of BrokerLogService's port.
         """
         self._config = config
         self._settings = config.read(TieringSettings)
@@ -111,6 +113,7 @@ class TieringComponents:
         self._hot = hot
         self._released_tails = released_tails
         self._make_backpressure = make_backpressure
+        self._is_broker_ready = is_broker_ready
         self.backpressure: ReadBackpressure | None = None
         self._running = AsyncExitStack()
         self._server: GrpcServer | None = None
@@ -239,7 +242,7 @@ class TieringComponents:
 
     def _broker_log_server(self) -> GrpcServer:
         settings = server_settings(self._config.values, self._settings.listener)
-        server = GrpcServer(settings, name="broker log")
+        server = GrpcServer(settings, name="broker log", is_process_ready=self._is_broker_ready)
         server.add(
             add_BrokerLogServiceServicer_to_server,
             BrokerLogServicer(self.broker_logs, self.log_usages),

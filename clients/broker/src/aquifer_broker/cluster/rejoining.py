@@ -1,0 +1,78 @@
+"""Tells when a broker is back in its ISRs, so that a rollout or a node drain may stop the next one."""
+
+import structlog
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
+from aquifer_core.config.topic import is_coordinated
+from aquifer_core.ids import KafkaUuid
+
+from aquifer_broker.cluster.view import ClusterView
+
+logger = structlog.get_logger(__name__)
+
+
+class Rejoining:
+    """Tracks the ISRs that this broker has not been in since it last registered.
+
+    Leaving an ISR later does not count. Under overload every broker leaves some, and clients would
+    find no ready broker to bootstrap from.
+    """
+
+    def __init__(self, node_id: int, view: ClusterView) -> None:
+        self._node_id = node_id
+        self._view = view
+        self._broker_epoch = -1
+        self._version = -1
+        self._missing: list[tuple[KafkaUuid, int]] = []
+        self._is_complete = False
+
+    def is_complete(self) -> bool:
+        """Whether it holds a lease, and has joined every ISR that can take it now."""
+        view = self._view
+        if view.broker_epoch < 0 or not self._is_alive(self._node_id):
+            return False
+        if view.version != self._version:
+            self._version = view.version
+            self._update()
+        return self._is_complete
+
+    def _update(self) -> None:
+        view = self._view
+        is_new_registration = view.broker_epoch != self._broker_epoch
+        if is_new_registration:
+            self._broker_epoch = view.broker_epoch
+            self._missing = [
+                (topic.topic_id, info.partition)
+                for topic, info in view.partitions()
+                if self._is_missing_from(info) and not is_coordinated(topic.configs)
+            ]
+        missing = {
+            (topic_id, number): info
+            for topic_id, number in self._missing
+            if (topic := view.topic_by_id(topic_id))
+            and (info := topic.partition(number))
+            and self._is_missing_from(info)
+        }
+        self._missing = list(missing)
+        awaited = sum(map(self._can_join, missing.values()))
+        if awaited and (is_new_registration or self._is_complete):
+            logger.info("broker_catching_up", partitions=awaited)
+        elif not awaited and not self._is_complete:
+            logger.info("broker_in_sync", unavailable_partitions=len(missing))
+        self._is_complete = not awaited
+
+    def _is_missing_from(self, info: PartitionInfo) -> bool:
+        """A replica that a reassignment is adding replaces none until it is in sync."""
+        node_id = self._node_id
+        return node_id in info.replicas and node_id not in (*info.isr, *info.adding_replicas)
+
+    def _can_join(self, info: PartitionInfo) -> bool:
+        """False if that takes an absent broker, a new disk, or the store, which a recovering leader may await."""
+        if self._node_id in info.offline_replicas or info.leader_recovering:
+            return False
+        if info.leader != NO_LEADER:
+            return True
+        return not info.offline_replicas and all(map(self._is_alive, info.replicas))
+
+    def _is_alive(self, broker_id: int) -> bool:
+        broker = self._view.brokers.get(broker_id)
+        return broker is not None and broker.alive
