@@ -1,6 +1,7 @@
 # The whole suite from images: `docker compose up --build`. What runs where, and how to talk to it: deploy/docker/README.md.
 # Every password is a default for this machine alone; set AQUIFER_POSTGRES_PASSWORD, AQUIFER_S3_ACCESS_KEY, AQUIFER_S3_SECRET_KEY
 # and AQUIFER_GRAFANA_PASSWORD anywhere else. Ports are published on AQUIFER_BIND (127.0.0.1).
+# The aquifer/* images are not published. `pull_policy: never` makes Compose build them instead of asking Docker Hub.
 name: aquifer
 
 x-process: &process
@@ -69,6 +70,7 @@ services:
   storage:
     <<: *process
     image: aquifer/storage:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     build:
       context: .
       target: storage
@@ -93,6 +95,7 @@ services:
   metadata:
     <<: *process
     image: aquifer/metadata:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     build:
       context: .
       target: metadata
@@ -115,6 +118,7 @@ services:
   manager:
     <<: *process
     image: aquifer/manager:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     build:
       context: .
       target: manager
@@ -142,6 +146,7 @@ services:
   coordinator:
     <<: *process
     image: aquifer/coordinator:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     build:
       context: .
       target: coordinator
@@ -210,6 +215,7 @@ services:
   kafka:
     <<: *process
     image: aquifer/kafka:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     profiles: [kafka]
     build:
       context: .
@@ -247,6 +253,7 @@ services:
     <<: *process
     # The admin image under a tag of its own, so that each of the two services can build it.
     image: aquifer/console:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     build:
       context: .
       target: admin
@@ -267,6 +274,7 @@ services:
   # `docker compose run --rm admin status`
   admin:
     image: aquifer/admin:${AQUIFER_VERSION:-dev}
+    pull_policy: never
     profiles: [tools]
     build:
       context: .
@@ -279,6 +287,7 @@ services:
   otel-collector:
     <<: *process
     image: aquifer/otel-collector:0.139.0
+    pull_policy: never
     mem_limit: 512m
     build:
       # The collector's own image has no program for a health check.

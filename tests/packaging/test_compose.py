@@ -34,11 +34,11 @@ def test_images_are_pinned(name: str) -> None:
     service = SERVICES[name]
     image = resolved(service["image"])
     if image.startswith("aquifer/"):
-        # Exactly one service builds each image, and the others never look for it in a registry.
+        # Exactly one service builds each image, and none looks for it in a registry.
         [builder] = [
             s for s in SERVICES.values() if s["image"] == service["image"] and "build" in s
         ]
-        assert service is builder or service["pull_policy"] == "never"
+        assert service["pull_policy"] == "never"
         inline = builder["build"].get("dockerfile_inline", "")
         bases = re.findall(r"^FROM (\S+)", inline, re.MULTILINE)
     else:
