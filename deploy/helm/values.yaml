@@ -3,7 +3,7 @@
 image:
   # Required: where you pushed the images. Pods pull <repository>/storage, <repository>/metadata and so on.
   repository: ""
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. But while any component has an imageTag, an upgrade leaves the others on the tag that they run.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -14,17 +14,44 @@ database:
   secretKey: dsn
   dsn: ""
 
+# The object store: set exactly one of s3.endpoint, gcs.bucket and azure.account.
 s3:
-  # Required, with http:// or https://.
+  # With http:// or https://.
   endpoint: ""
   bucket: aquifer
-  region: us-east-1
+  # If empty, the storage service chooses it; see docs/object-stores.md.
+  region: ""
   # static, environment, web_identity, container or instance; see docs/object-stores.md.
   credentialsProvider: static
   # For `static`: a Secret with `access-key` and `secret-key`, or the two keys.
   existingSecret: ""
   accessKey: ""
   secretKey: ""
+
+gcs:
+  bucket: ""
+  # Defaults to Google's.
+  endpoint: ""
+  # A Secret with `credentials.json`. If empty, the pods use Workload Identity.
+  existingSecret: ""
+
+azure:
+  account: ""
+  container: aquifer
+  # Defaults to the account's.
+  endpoint: ""
+  # A Secret with the credential. If empty, the pods use a workload identity or a managed identity.
+  existingSecret: ""
+  # Its key and kind: account-key or sas-token.
+  secretKey: account-key
+
+zones:
+  # Values of the nodes' label topology.kubernetes.io/zone. Brokers run in these, with theirs as broker.rack.
+  names: []
+  # Storage replicas in each zone, for the WAL files of its brokers. They take the other values of `storage`.
+  storageReplicas: 1
+  # Where a broker reads that label: `node` (adds a ClusterRole), `pod`, or `auto`, which is `pod` since Kubernetes 1.35.
+  source: auto
 
 security:
   # TLS, authentication and authorization on every port.
@@ -66,6 +93,9 @@ migration:
 storage:
   replicas: 2
   maxUnavailable: 1
+  # Time for clients to learn a new address: CoreDNS and the JVM each cache for 30 s, and clients look again every 10 s.
+  # A rollout waits this long after each new pod, and a storage or metadata pod serves this long after its deletion.
+  minReadySeconds: 70
   terminationGracePeriodSeconds: 60
   resources:
     requests: {cpu: 500m, memory: 1Gi}
@@ -73,6 +103,7 @@ storage:
 metadata:
   replicas: 2
   maxUnavailable: 1
+  minReadySeconds: 70
   terminationGracePeriodSeconds: 60
   resources:
     requests: {cpu: 250m, memory: 256Mi}
@@ -81,6 +112,7 @@ metadata:
 manager:
   replicas: 2
   maxUnavailable: 1
+  minReadySeconds: 70
   terminationGracePeriodSeconds: 60
   resources:
     requests: {cpu: 250m, memory: 512Mi}
@@ -94,6 +126,7 @@ coordinator:
   # One works and the others stand by.
   replicas: 2
   maxUnavailable: 1
+  minReadySeconds: 10
   terminationGracePeriodSeconds: 60
   resources:
     requests: {cpu: 500m, memory: 512Mi}
@@ -109,14 +142,14 @@ broker:
   replicas: 3
   maxUnavailable: 1
   terminationGracePeriodSeconds: 90
-  # Time for a restarted broker to rejoin the ISRs before a rollout stops the next one.
+  # A broker is ready when it is back in its ISRs. This is time for clients to learn its new address before the next one stops.
   minReadySeconds: 60
   resources:
     requests: {cpu: "1", memory: 2Gi}
   persistence:
     size: 100Gi
     storageClass: ""
-  # Additional server.properties.
+  # Additional server.properties. Values may use $(POD_NAME), $(POD_INDEX), $(POD_IP) and $(POD_ZONE).
   config: {}
 
 # The read-only web console; see docs/console.md. It runs from the admin image, in one pod.

@@ -172,6 +172,60 @@ def test_a_role_needs_no_keys():
     assert account["metadata"]["annotations"] == role
 
 
+def test_a_region_is_set_only_on_request():
+    """It would override the region in the endpoint and in AWS_REGION."""
+    s3 = ENDPOINT | {"existingSecret": "s3"}
+    name = "AQUIFER_STORAGE_S3__REGION"
+    assert name not in variables(first_pod(render(s3=s3), "storage"))
+    assert variables(first_pod(render(s3=s3 | {"region": "r"}), "storage"))[name] == "r"
+
+
+@pytest.mark.parametrize(
+    ("store", "values", "expected"),
+    [
+        (
+            "gcs",
+            {"bucket": "b", "existingSecret": "key"},
+            {"GCS__BUCKET": "b", "GCS__CREDENTIALS_FILE": "/etc/aquifer/gcs/credentials.json"},
+        ),
+        (
+            "azure",
+            {"account": "a", "existingSecret": "key", "secretKey": "sas-token"},
+            {
+                "AZURE__ACCOUNT": "a",
+                "AZURE__CONTAINER": "aquifer",
+                "AZURE__SAS_TOKEN": {"secretKeyRef": {"name": "key", "key": "sas-token"}},
+            },
+        ),
+    ],
+)
+def test_another_store_replaces_s3(store, values, expected):
+    pod = first_pod(render(s3={}, **{store: values}), "storage")
+    refuse_unknown_variables(StorageSettings, "AQUIFER_STORAGE_", variables(pod))
+    given = {name.removeprefix("AQUIFER_STORAGE_"): each for name, each in variables(pod).items()}
+    assert given["BACKEND"] == store
+    assert {name: given[name] for name in given if name.startswith(("S3", "GCS", "AZ"))} == expected
+    mounted = {each["mountPath"] for each in pod.container["volumeMounts"]}
+    assert ("/etc/aquifer/gcs" in mounted) == (store == "gcs")
+
+
+def test_old_pods_serve_until_clients_know_the_new_ones():
+    manifests = render(metadata={"minReadySeconds": 100})
+    for name, seconds in (("storage", 70), ("metadata", 100)):
+        pod = first_pod(manifests, name)
+        assert pod.workload["minReadySeconds"] == seconds
+        assert pod.container["lifecycle"]["preStop"]["exec"]["command"] == ["sleep", str(seconds)]
+        assert pod.spec["terminationGracePeriodSeconds"] == seconds + 60
+
+
+@pytest.mark.parametrize(("kubernetes", "delay"), [("v1.33.4-eks-1", 20), ("v1.34.3-gke.1", None)])
+def test_the_probe_pauses_a_rollout_where_the_controller_does_not(kubernetes, delay):
+    manifests = render(broker=BROKERS | {"minReadySeconds": 20}, kubernetes=kubernetes)
+    pod = first_pod(manifests, "broker")
+    assert pod.container["readinessProbe"].get("initialDelaySeconds") == delay
+    assert pod.workload["minReadySeconds"] == 20
+
+
 def test_pod_options_reach_the_pod():
     spec = {
         "nodeSelector": {"disk": "ssd"},
@@ -212,6 +266,8 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"s3": ENDPOINT}, "s3.existingSecret"),
         ({"s3": ENDPOINT | {"accessKey": "a"}}, "s3.secretKey"),
         ({"s3": {"existingSecret": "a"}}, "s3.endpoint"),
+        ({"gcs": {"bucket": "b"}}, "exactly one of s3.endpoint"),
+        ({"azure": {"existingSecret": "a"}}, "azure.existingSecret"),
         ({"security": {"enabled": False}, "tls": {"existingSecret": "a"}}, "security.enabled"),
         ({"security": {"identities": ["a admin cert:a"]}}, "identities"),
         ({"security": {"identities": ["a viewer cert:a"]}}, "tls.clientAuth"),

@@ -1,16 +1,17 @@
 """The coordinator and the stateless brokers in the rendered Helm chart."""
 
 import pytest
-from aquifer_broker.config.properties import load_broker_config
 from aquifer_broker.config.suite_tls import client_tls
 from aquifer_coordinator.settings import ENV_PREFIX, CoordinatorSettings
 from aquifer_rpc.process.environment import refuse_unknown_variables
 from fixtures.deployment.helm import (
     DOMAIN,
     certificate_names,
+    config_of,
     helm,
     of_kind,
     pods,
+    pods_of,
     render,
     secret_data,
 )
@@ -25,20 +26,6 @@ def both_kinds():
     return render(
         broker=BROKERS, statelessBroker={"enabled": True}, coordinator={"networkPolicy": policy}
     )
-
-
-def pods_of(manifests, workload):
-    return [pod for pod in pods(manifests) if pod.name.startswith(f"aquifer-{workload}-")]
-
-
-def config_of(manifests, pod, folder):
-    """The configuration that the pod's broker starts with."""
-    [name] = (each["configMap"]["name"] for each in pod.spec["volumes"] if "configMap" in each)
-    file = folder / "server.properties"
-    file.write_text(manifests["ConfigMap", name]["data"][file.name])
-    arguments = pod.arguments(pod.variables(manifests), folder)
-    overrides = [each.removeprefix("--override=") for each in arguments if each[0] == "-"]
-    return load_broker_config(file, overrides)
 
 
 def test_each_coordinator_advertises_its_pod_and_brokers_expect_a_name_in_the_certificate(

@@ -1,10 +1,13 @@
 """Upgrades of a release that the chart of 0.2.0 installed, which knew no coordinator."""
 
 import base64
+import copy
+import json
 import shutil
 
 import pytest
 import yaml
+from aquifer_core import __version__
 from fixtures.deployment.helm import CHART, helm, of_kind, pods, render, secret_data
 from fixtures.deployment.kubernetes_api import installed
 
@@ -22,6 +25,12 @@ def reused(tmp_path_factory):
         values["coordinator"],
         values["statelessBroker"],
         values["broker"]["stateless"],
+        values["gcs"],
+        values["azure"],
+        values["zones"],
+        values["storage"]["minReadySeconds"],
+        values["metadata"]["minReadySeconds"],
+        values["manager"]["minReadySeconds"],
     )
     (chart / "values.yaml").write_text(yaml.safe_dump(values))
     return chart
@@ -43,6 +52,7 @@ def test_reused_values_start_no_coordinator(release):
 
 def test_what_is_enabled_on_reused_values_has_the_defaults(reused):
     values = {"broker": BROKERS, "statelessBroker": {"enabled": True}, "console": {"enabled": True}}
+    values["zones"] = {"names": ["a"]}
     upgraded = render(chart=reused, coordinator={"enabled": True}, **values)
     kinds = ("Deployment", "StatefulSet", "PodDisruptionBudget", "Service")
     fresh = render(**values)
@@ -87,3 +97,59 @@ def test_stateless_brokers_do_not_replace_a_running_statefulset(release, tmp_pat
         result = helm("template", "aquifer", *options, broker=BROKERS | {"stateless": True})
     assert result.returncode != 0
     assert "statelessBroker.enabled=true" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "metadata", "others"),
+    [
+        ({"metadata": {"imageTag": "next"}}, "next", "old"),
+        ({"storage": {"imageTag": "old"}}, "old", "old"),
+        ({"metadata": {"imageTag": "next"}, "image": {"repository": "x", "tag": "a"}}, "next", "a"),
+        ({}, __version__, __version__),
+    ],
+)
+def test_an_upgrade_of_one_component_leaves_the_others_on_their_tag(
+    release, tmp_path, values, metadata, others
+):
+    older = {
+        key: json.loads(json.dumps(each).replace(f':{__version__}"', ':old"'))
+        for key, each in release.items()
+    }
+    off = {"enabled": False}
+    with installed(older, tmp_path) as options:
+        upgraded = render(
+            "aquifer", *options, broker=BROKERS, coordinator=off, console=off, **values
+        )
+    tags = {
+        pod.container["name"]: pod.container["image"].rpartition(":")[2]
+        for pod in pods(upgraded, ["Deployment", "StatefulSet", "Job"])
+    }
+    assert tags == dict.fromkeys(("metadata", "migration"), metadata) | dict.fromkeys(
+        ("storage", "manager", "broker"), others
+    )
+
+
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"broker": BROKERS | {"persistence": {"size": "100G"}}}, "--cascade=orphan"),
+        ({"manager": {"persistence": {"storageClass": "a"}}}, "manager.persistence.storageClass"),
+        ({"tls": {"serverName": "aquifer-stor"}}, "previous tls.serverName"),
+        ({"clusterDomain": "example"}, "previous clusterDomain"),
+    ],
+)
+def test_what_cannot_change_is_refused_before_the_migration(release, tmp_path, values, named):
+    with installed(release, tmp_path) as options:
+        result = helm("template", "aquifer", *options, **{"broker": BROKERS} | values)
+    assert result.returncode != 0
+    assert named in result.stderr
+
+
+def test_a_size_in_the_api_servers_unit_is_no_change(release, tmp_path):
+    stored = copy.deepcopy(release)
+    [claim] = stored["StatefulSet", "aquifer-broker"]["spec"]["volumeClaimTemplates"]
+    claim["spec"]["resources"]["requests"]["storage"] = "1536Gi"
+    broker = BROKERS | {"persistence": {"size": "1.5Ti"}}
+    with installed(stored, tmp_path) as options:
+        result = helm("template", "aquifer", *options, broker=broker)
+    assert result.returncode == 0, result.stderr

@@ -8,6 +8,7 @@ storage metadata
 {{- if (.Values.coordinator).enabled }} coordinator{{ end }}
 {{- if not $broker.stateless }} broker{{ end }}
 {{- if or $broker.stateless (.Values.statelessBroker).enabled }} stateless{{ end }}
+{{- range (.Values.zones).names }} storage-{{ . }}{{ end }}
 {{- end }}
 {{- end }}
 
@@ -22,21 +23,28 @@ storage metadata
 {{ if include "aquifer.components" (first .) | splitList " " | has (last .) }}true{{ end }}
 {{- end }}
 
-{{/* The name of the component's image, token and Service. */}}
+{{/* The name of the component's image and token. */}}
 {{- define "aquifer.program" -}}
-{{ eq (last .) "stateless" | ternary "broker" (last .) }}
+{{ if eq (last .) "stateless" }}broker{{ else if include "aquifer.zoneOf" . }}storage{{ else }}{{ last . }}{{ end }}
 {{- end }}
 
 {{/*
 The component's values as JSON. `helm upgrade --reuse-values` does not read the new values.yaml, so the
-defaults of the sections that an earlier chart lacks are repeated here.
+defaults that an earlier chart lacks are repeated here.
 */}}
 {{- define "aquifer.values" -}}
 {{- $values := (first .).Values -}}
-{{- $layers := list (get $values (last .)) -}}
-{{- if eq (last .) "coordinator" -}}
+{{- $program := include "aquifer.program" . -}}
+{{- $layers := list (get $values $program) -}}
+{{- if has $program (list "storage" "metadata" "manager") -}}
+{{- $layers = prepend $layers (dict "minReadySeconds" 70) -}}
+{{- with include "aquifer.zoneOf" . -}}
+{{- $nodes := merge (dict "topology.kubernetes.io/zone" .) ($values.storage.nodeSelector | default dict) -}}
+{{- $layers = append $layers (dict "replicas" ($values.zones.storageReplicas | default 1) "nodeSelector" $nodes) -}}
+{{- end -}}
+{{- else if eq (last .) "coordinator" -}}
 {{- $resources := dict "requests" (dict "cpu" "500m" "memory" "512Mi") -}}
-{{- $layers = prepend $layers (dict "replicas" 2 "maxUnavailable" 1 "terminationGracePeriodSeconds" 60 "resources" $resources) -}}
+{{- $layers = prepend $layers (dict "replicas" 2 "maxUnavailable" 1 "minReadySeconds" 10 "terminationGracePeriodSeconds" 60 "resources" $resources) -}}
 {{- else if eq (last .) "console" -}}
 {{- $layers = prepend $layers (dict "resources" (dict "requests" (dict "cpu" "100m" "memory" "256Mi"))) -}}
 {{- else if eq (last .) "stateless" -}}

@@ -7,14 +7,19 @@
 {{- if gt (len $prefix) 40 -}}
 {{- $prefix = printf "%s-%s" (trunc 33 $prefix) (sha256sum $release | trunc 6) -}}
 {{- end -}}
-{{ $prefix | replace "." "-" }}-{{ last . }}
+{{ $prefix | replace "." "-" }}-{{ last . | lower }}
 {{- end }}
 
 {{/* Stateless brokers have the brokers' labels, so that they share their Services and the names in their certificate. */}}
 {{- define "aquifer.selector" -}}
 app.kubernetes.io/name: aquifer
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+{{- with include "aquifer.zoneOf" . }}
+app.kubernetes.io/component: zone-storage
+aquifer/zone: {{ quote . }}
+{{- else }}
 app.kubernetes.io/component: {{ include "aquifer.program" . }}
+{{- end }}
 {{- if eq (last .) "stateless" }}
 aquifer/stateless: "true"
 {{- end }}

@@ -16,7 +16,7 @@ imagePullSecrets: {{ toJson $values.image.pullSecrets }}
 {{- $image := $root.Values.image -}}
 {{- $own := include "aquifer.values" . | fromJson -}}
 {{- $repository := required "set image.repository to where you pushed the images" $image.repository -}}
-image: {{ printf "%s/%s:%s" (trimSuffix "/" $repository) (include "aquifer.program" . | replace "console" "admin") (coalesce $own.imageTag $image.tag $root.Chart.AppVersion) | quote }}
+image: {{ printf "%s/%s:%s" (trimSuffix "/" $repository) (include "aquifer.program" . | replace "console" "admin") (include "aquifer.imageTag" .) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -31,7 +31,7 @@ securityContext:
 {{- define "aquifer.env" -}}
 {{- $variables := dict -}}
 {{- range $key, $value := index . 1 | fromYaml -}}
-{{- $_ := set $variables (printf "AQUIFER_%s_%s" (last $ | replace "console" "admin" | upper) $key) $value -}}
+{{- $_ := set $variables (printf "AQUIFER_%s_%s" (include "aquifer.program" $ | replace "console" "admin" | upper) $key) $value -}}
 {{- end -}}
 {{- range $key, $value := (include "aquifer.values" (list (first .) (last .)) | fromJson).env -}}
 {{- $_ := set $variables $key $value -}}
@@ -63,6 +63,10 @@ livenessProbe:
   failureThreshold: 6
 readinessProbe:
   timeoutSeconds: 10
+  {{- if and (eq (include "aquifer.kind" .) "StatefulSet") (semverCompare "<1.34.0-0" (first .).Capabilities.KubeVersion.Version) }}
+  # Before 1.34, a StatefulSet with parallel pods ignores minReadySeconds.
+  initialDelaySeconds: {{ (include "aquifer.values" . | fromJson).minReadySeconds | int }}
+  {{- end }}
   {{- if (first .).Values.security.enabled }}
   # The kubelet's gRPC probe does not support TLS.
   exec:

@@ -39,14 +39,59 @@ GRPC__TLS__KEY_FILE: /etc/aquifer/tls/tls.key
 {{- if $root.Values.tls.clientAuth }}
 GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
 {{- end }}
-{{ include (printf "aquifer.settings.%s" (last .)) $root }}
+{{ include (printf "aquifer.settings.%s" (include "aquifer.program" .)) $root }}
 {{- end }}
 
 {{- define "aquifer.settings.storage" -}}
+{{ include (print "aquifer.settings." (include "aquifer.store" .)) . }}
+METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
+{{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
+{{- end }}
+
+{{/* The section of the values that names the object store. Takes $. */}}
+{{- define "aquifer.store" -}}
+{{- $named := list -}}
+{{- range $store, $name := dict "s3" .Values.s3.endpoint "gcs" (.Values.gcs).bucket "azure" (.Values.azure).account -}}
+{{- if $name }}{{ $named = append $named $store }}{{ end -}}
+{{- end -}}
+{{- if ne (len $named) 1 -}}
+{{- fail "set exactly one of s3.endpoint, gcs.bucket and azure.account" -}}
+{{- end -}}
+{{ first $named }}
+{{- end }}
+
+{{- define "aquifer.settings.gcs" -}}
+BACKEND: gcs
+GCS__BUCKET: {{ quote .Values.gcs.bucket }}
+{{- with .Values.gcs.endpoint }}
+GCS__ENDPOINT: {{ quote . }}
+{{- end }}
+{{- if .Values.gcs.existingSecret }}
+GCS__CREDENTIALS_FILE: /etc/aquifer/gcs/credentials.json
+{{- end }}
+{{- end }}
+
+{{- define "aquifer.settings.azure" -}}
+{{- $azure := .Values.azure -}}
+BACKEND: azure
+AZURE__ACCOUNT: {{ quote $azure.account }}
+AZURE__CONTAINER: {{ $azure.container | default "aquifer" | quote }}
+{{- with $azure.endpoint }}
+AZURE__ENDPOINT: {{ quote . }}
+{{- end }}
+{{- with $azure.existingSecret }}
+{{- $key := $azure.secretKey | default "account-key" }}
+AZURE__{{ replace "-" "_" $key | upper }}: {name: {{ quote . }}, key: {{ $key }}}
+{{- end }}
+{{- end }}
+
+{{- define "aquifer.settings.s3" -}}
 {{- $s3 := .Values.s3 -}}
-S3__ENDPOINT: {{ required "set s3.endpoint to the object store's URL" $s3.endpoint | quote }}
+S3__ENDPOINT: {{ quote $s3.endpoint }}
 S3__BUCKET: {{ quote $s3.bucket }}
-S3__REGION: {{ quote $s3.region }}
+{{- with $s3.region }}
+S3__REGION: {{ quote . }}
+{{- end }}
 {{- if eq $s3.credentialsProvider "static" }}
 {{- $secret := $s3.existingSecret | default (include "aquifer.name" (list . "storage")) }}
 S3__ACCESS_KEY: {name: {{ quote $secret }}, key: access-key}
@@ -54,8 +99,6 @@ S3__SECRET_KEY: {name: {{ quote $secret }}, key: secret-key}
 {{- else }}
 S3__CREDENTIALS_PROVIDER: {{ $s3.credentialsProvider }}
 {{- end }}
-METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
-{{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}
 
 {{/* Takes (list $ COMPONENT). */}}
@@ -163,6 +206,11 @@ aquifer.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
 aquifer.manager.endpoints: {{ include "aquifer.managers" . }}
 aquifer.broker.log.service.listener: 0.0.0.0:7400
 aquifer.log.format: json
+{{- if include "aquifer.zones" . }}
+broker.rack: $(POD_ZONE)
+replica.selector.class: org.apache.kafka.common.replica.RackAwareReplicaSelector
+diskless.storage.endpoints: {{ include "aquifer.name" (list . "storage") }}-$(POD_ZONE).{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ include "aquifer.port" (list . "storage") }}
+{{- end }}
 {{- with .Values.otlpEndpoint }}
 aquifer.telemetry.endpoint: {{ quote . }}
 {{- end }}
@@ -171,25 +219,31 @@ aquifer.{{ $key }}: {{ quote $value }}
 {{- end }}
 {{- end }}
 
-{{/* This and the following take (list $ COMPONENT), which is `broker` or `stateless`. */}}
-{{- define "aquifer.serverProperties" -}}
+{{/*
+The brokers' properties as JSON: in `file` those that all pods share, and in `overrides` those that name a pod's variable.
+This and the following take (list $ COMPONENT), which is `broker` or `stateless`.
+*/}}
+{{- define "aquifer.brokerProperties" -}}
 {{- $properties := include "aquifer.brokerDefaults" (first .) | fromYaml -}}
 {{- if eq (last .) "stateless" -}}
 {{- $_ := set $properties "broker.stateless" true -}}
+{{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- end -}}
 {{- range $key, $value := (include "aquifer.values" . | fromJson).config -}}
 {{- $_ := set $properties $key $value -}}
 {{- end -}}
-{{- range $key, $value := omit $properties "advertised.listeners" (include "aquifer.zonedRack" . | empty | ternary "" "broker.rack") -}}
-{{ $key }}={{ regexReplaceAll `[\\"'#!;]` (include "aquifer.text" $value) `\$0` | replace "\n" "\\n" }}
-{{ end -}}
+{{- $split := dict "file" dict "overrides" dict -}}
+{{- range $key, $value := omit $properties "advertised.listeners" -}}
+{{- $text := include "aquifer.text" $value -}}
+{{- $_ := set (contains "$(POD_" $text | ternary $split.overrides $split.file) $key $text -}}
+{{- end -}}
+{{ toJson $split }}
 {{- end }}
 
-{{/* `broker.rack` if it depends on the pod's zone, which is the default of stateless brokers. */}}
-{{- define "aquifer.zonedRack" -}}
-{{- $default := eq (last .) "stateless" | ternary "$(POD_ZONE)" "" -}}
-{{- $rack := include "aquifer.values" . | fromJson | dig "config" "broker.rack" $default | toString -}}
-{{ if contains "$(POD_ZONE)" $rack }}{{ $rack }}{{ end }}
+{{- define "aquifer.serverProperties" -}}
+{{- range $key, $text := (include "aquifer.brokerProperties" . | fromJson).file -}}
+{{ $key }}={{ regexReplaceAll `[\\"'#!;]` $text `\$0` | replace "\n" "\\n" }}
+{{ end -}}
 {{- end }}
 
 {{/* Kubernetes expands $(POD_NAME) and the pod's other variables in arguments. */}}
@@ -204,8 +258,8 @@ aquifer.{{ $key }}: {{ quote $value }}
 {{- else if $advertised }}
 - {{ print "--override=advertised.listeners=" $advertised | quote }}
 {{- end }}
-{{- with include "aquifer.zonedRack" . }}
-- {{ print "--override=broker.rack=" . | quote }}
+{{- range $key, $text := (include "aquifer.brokerProperties" . | fromJson).overrides }}
+- {{ printf "--override=%s=%s" $key $text | quote }}
 {{- end }}
 {{- end }}
 

@@ -19,8 +19,8 @@
 {{- if and (not $broker.stateless) (hasKey ($broker.config | default dict) "advertised.listeners") (not (hasKey $own "advertised.listeners")) }}
 {{- fail "broker.config has advertised.listeners, so set them in statelessBroker.config too" }}
 {{- end }}
-{{- if include "aquifer.values" (list . "stateless") | fromJson | dig "config" "advertised.listeners" "" | contains "$(POD_INDEX)" }}
-{{- fail "stateless brokers have no $(POD_INDEX); use $(POD_IP) or $(POD_NAME) in their advertised.listeners" }}
+{{- if include "aquifer.brokerArguments" (list . "stateless") | contains "$(POD_INDEX)" }}
+{{- fail "stateless brokers have no $(POD_INDEX); use $(POD_IP), $(POD_NAME) or $(POD_ZONE) for that key in statelessBroker.config" }}
 {{- end }}
 {{- end }}
 

@@ -3,12 +3,20 @@
 {{- fail "set exactly one of database.existingSecret and database.dsn" }}
 {{- end }}
 {{- $s3 := .Values.s3 }}
-{{- $inline := or $s3.accessKey $s3.secretKey }}
+{{- $store := include "aquifer.store" . }}
+{{- $inline := and (eq $store "s3") (or $s3.accessKey $s3.secretKey) }}
+{{- range $other, $own := omit (pick .Values "s3" "gcs" "azure") $store }}
+{{- range $key := list "endpoint" "existingSecret" "accessKey" }}
+{{- if get $own $key }}
+{{- fail (printf "remove %s.%s: the release uses the store under %s" $other $key $store) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if ne $s3.credentialsProvider "static" }}
 {{- if or $inline $s3.existingSecret }}
 {{- fail "s3.existingSecret, s3.accessKey and s3.secretKey need s3.credentialsProvider=static" }}
 {{- end }}
-{{- else if eq (empty $inline) (empty $s3.existingSecret) }}
+{{- else if and (eq $store "s3") (eq (empty $inline) (empty $s3.existingSecret)) }}
 {{- fail "set either s3.existingSecret, or s3.accessKey and s3.secretKey" }}
 {{- end }}
 {{- if $database.dsn }}

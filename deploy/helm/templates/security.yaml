@@ -23,7 +23,15 @@
 {{- /* Upgrades keep generated values by reading the installed Secrets. */}}
 {{- if and $security.enabled (not .Values.tls.existingSecret) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.tlsSecret" .)).data }}
-{{- if not $data }}
+{{- if $data }}
+{{- /* Helm cannot parse a certificate. In DER, a DNS name is the byte 0x82, its length and its text. */}}
+{{- $der := regexReplaceAll `-----[A-Z ]+-----|\s` (get $data "tls.crt" | b64dec | splitList "-----END" | first) "" | b64dec }}
+{{- range $value, $name := dict "tls.serverName" .Values.tls.serverName "clusterDomain" (include "aquifer.host" (list . "storage")) }}
+{{- if not (contains (ge (len $name) 128 | ternary $name (printf "\x82%c%s" (len $name) $name)) $der) }}
+{{- fail (printf "the generated certificate does not name %s; keep the previous %s, or supply a certificate with tls.existingSecret" $name $value) }}
+{{- end }}
+{{- end }}
+{{- else }}
 {{- $names := list .Values.tls.serverName "localhost" }}
 {{- range $component := list "storage" "metadata" "manager" "coordinator" "broker" "bootstrap" }}
 {{- $name := include "aquifer.name" (list $ $component) }}

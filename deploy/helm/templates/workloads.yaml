@@ -1,22 +1,29 @@
 {{- $inputs := dict "storage" .Values.s3 "metadata" .Values.database }}
 {{- $addCoordinator := and (include "aquifer.deployed" (list . "coordinator")) (not .Values.security.existingSecret) }}
+{{- $zones := include "aquifer.zones" . | splitList " " | compact }}
 {{- range $name := include "aquifer.components" . | splitList " " }}
 {{- $component := list $ $name }}
 {{- $own := include "aquifer.values" $component | fromJson }}
 {{- $program := include "aquifer.program" $component }}
-{{- $stateful := has $name (list "manager" "broker") }}
+{{- $stateful := eq (include "aquifer.kind" $component) "StatefulSet" }}
 {{- $broker := eq $program "broker" }}
 {{- $stateless := eq $name "stateless" }}
+{{- $readsNode := and $broker (include "aquifer.readsNodes" $) }}
+{{- $gcsSecret := and (eq $program "storage") ($.Values.gcs).existingSecret }}
+{{- /* Clients find these pods in DNS, and budgets do not wait for minReadySeconds. */}}
+{{- $lingerSeconds := has $program (list "storage" "metadata") | ternary (int $own.minReadySeconds) 0 }}
+{{- $arguments := "" }}
 {{- if $broker }}
-{{- $_ := set $inputs $name (include "aquifer.serverProperties" $component) }}
+{{- $_ := set $inputs $program (include "aquifer.serverProperties" $component) }}
+{{- $arguments = include "aquifer.brokerArguments" $component }}
 {{- end }}
 ---
 apiVersion: apps/v1
-kind: {{ ternary "StatefulSet" "Deployment" $stateful }}
+kind: {{ include "aquifer.kind" $component }}
 metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
 spec:
   replicas: {{ $own.replicas }}
-  minReadySeconds: {{ dig "minReadySeconds" 10 $own }}
+  minReadySeconds: {{ int $own.minReadySeconds }}
   selector:
     matchLabels: {{- include "aquifer.selector" $component | nindent 6 }}
   {{- if $stateful }}
@@ -41,55 +48,71 @@ spec:
       labels: {{- merge (include "aquifer.selector" $component | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # Restarts the pods when the chart's Secret or ConfigMap changes.
-        checksum/config: {{ get $inputs $name | toJson | sha256sum | quote }}
+        checksum/config: {{ get $inputs $program | toJson | sha256sum | quote }}
         {{- with $own.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "aquifer.podOptions" $component | nindent 6 }}
-      terminationGracePeriodSeconds: {{ $own.terminationGracePeriodSeconds }}
-      {{- if eq $name "storage" }}
-      serviceAccountName: {{ include "aquifer.name" $component }}
+      terminationGracePeriodSeconds: {{ add $own.terminationGracePeriodSeconds $lingerSeconds }}
+      {{- if or (eq $program "storage") $readsNode }}
+      serviceAccountName: {{ include "aquifer.name" (list $ $program) }}
       {{- end }}
-      {{- with $own.affinity }}
+      {{- $affinity := $own.affinity | default dict }}
+      {{- if and $broker $zones (not (hasKey $affinity "nodeAffinity")) }}
+      {{- $term := dict "matchExpressions" (list (dict "key" "topology.kubernetes.io/zone" "operator" "In" "values" $zones)) }}
+      {{- $_ := set $affinity "nodeAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" (list $term))) }}
+      {{- end }}
+      {{- with $affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
         {{- with $own.topologySpreadConstraints }}{{ toYaml . | nindent 8 }}
         {{- else }}
-        {{- range list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" $stateless) | compact }}
+        {{- /* Not DoNotSchedule: with a zone down, a pod could not return to the zone of its volume. */}}
+        {{- range list "kubernetes.io/hostname" (or $stateless $zones | empty | ternary "" "topology.kubernetes.io/zone") | compact }}
         - maxSkew: 1
           topologyKey: {{ . }}
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {{- include "aquifer.ownPods" $component | nindent 12 }}
         {{- end }}
         {{- end }}
+      {{- if $readsNode }}
+      initContainers: {{- include "aquifer.zoneContainer" $component | nindent 8 }}
+      {{- end }}
       containers:
         - name: {{ $program }}
           {{- include "aquifer.container" $component | nindent 10 }}
           {{- include "aquifer.probes" $component | nindent 10 }}
+          {{- with $lingerSeconds }}
+          lifecycle:
+            preStop: {exec: {command: [sleep, {{ quote . }}]}}
+          {{- end }}
           ports:
             - {name: grpc, containerPort: {{ include "aquifer.port" $component }}}
           {{- if $broker }}
             - {name: kafka, containerPort: 9092}
             - {name: replication, containerPort: 9091}
-          {{- if $stateless }}
+          {{- if or $stateless $zones }}
           command:
             - bash
             - -c
-            - | {{- include "aquifer.statelessScript" $ | nindent 14 }}
+            - |
+              {{- if $zones }}{{ include "aquifer.zoneScript" $ | nindent 14 }}{{ end }}
+              {{- ternary (include "aquifer.statelessScript" $) `exec aquifer-broker "$@"` $stateless | nindent 14 }}
             - aquifer-broker
           {{- end }}
-          args: {{- include "aquifer.brokerArguments" $component | nindent 12 }}
+          args: {{- $arguments | nindent 12 }}
           {{- end }}
           env:
             {{- if eq $name "broker" }}
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
-            {{- else if has $name (list "coordinator" "stateless") }}
+            {{- end }}
+            {{- if or (has $name (list "coordinator" "stateless")) (contains "$(POD_IP)" $arguments) }}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- end }}
             {{- if $broker }}
-            {{- if include "aquifer.zonedRack" $component }}
+            {{- if and (or $zones (contains "$(POD_ZONE)" $arguments)) (not $readsNode) }}
             # Kubernetes copies this label from the node since 1.35. Without it the variable is empty.
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
@@ -106,6 +129,12 @@ spec:
             {{- if $broker }}
             - {name: config, mountPath: /etc/aquifer/config, readOnly: true}
             {{- end }}
+            {{- if $readsNode }}
+            - {name: zone, mountPath: /etc/aquifer/zone, readOnly: true}
+            {{- end }}
+            {{- if $gcsSecret }}
+            - {name: gcs, mountPath: /etc/aquifer/gcs, readOnly: true}
+            {{- end }}
             {{- if $.Values.security.enabled }}
             - {name: credentials, mountPath: /etc/aquifer/credentials, readOnly: true}
             - {name: tls, mountPath: /etc/aquifer/tls, readOnly: true}
@@ -119,6 +148,10 @@ spec:
         {{- if $broker }}
         - {name: config, configMap: {name: {{ include "aquifer.name" $component }}}}
         {{- end }}
+        {{- if $readsNode }}{{ include "aquifer.zoneVolumes" $ | nindent 8 }}{{ end }}
+        {{- with $gcsSecret }}
+        - {name: gcs, secret: {secretName: {{ quote . }}, items: [{key: credentials.json, path: credentials.json}]}}
+        {{- end }}
         {{- if $.Values.security.enabled }}
         - {name: tls, secret: {secretName: {{ include "aquifer.tlsSecret" $ | quote }}}}
         - name: credentials
@@ -126,7 +159,7 @@ spec:
             secretName: {{ include "aquifer.credentialsSecret" $ | quote }}
             # A pod gets only its own token.
             items:
-              - {key: identities{{ if and $addCoordinator (has $name (list "storage" "metadata")) }}-with-coordinator{{ end }}, path: identities}
+              - {key: identities{{ if and $addCoordinator (has $program (list "storage" "metadata")) }}-with-coordinator{{ end }}, path: identities}
               {{- if ne $name "metadata" }}
               - {key: {{ $program }}.token, path: token}
               {{- end }}
