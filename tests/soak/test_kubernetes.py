@@ -1,0 +1,148 @@
+"""The chart on a real control plane: upgrades, rollouts, drains and zones."""
+
+import subprocess
+import sys
+import time
+
+import pytest
+from aquifer_core import __version__
+from aquifer_standalone.ports import LOOPBACK
+from fixtures.deployment.control_plane import APPS, CORE
+from fixtures.deployment.helm import CHART
+from fixtures.deployment.members import ROOT
+from fixtures.polling import eventually_sync
+
+RELEASE = "3d8b3ad4"
+BROKERS = {"enabled": True, "minReadySeconds": 0}
+BUDGET = "/apis/policy/v1/namespaces/aquifer/poddisruptionbudgets/aquifer-broker"
+QUIET_S = 5
+
+
+def succeed(result):
+    assert result.returncode == 0, result.stderr
+
+
+def tag(pod_spec):
+    return pod_spec["containers"][0]["image"].rpartition(":")[2]
+
+
+def workload_tags(plane):
+    workloads = plane.items(f"{APPS}/deployments") | plane.items(f"{APPS}/statefulsets")
+    return {
+        name.removeprefix("aquifer-"): tag(each["spec"]["template"]["spec"])
+        for name, each in workloads.items()
+    }
+
+
+def broker_tags(plane):
+    pods = plane.items(f"{CORE}/pods")
+    return [tag(pods[f"aquifer-broker-{index}"]["spec"]) for index in range(3)]
+
+
+def until_disruptions_allowed(plane, count):
+    eventually_sync(lambda: plane.call("GET", BUDGET)["status"]["disruptionsAllowed"] == count)
+
+
+@pytest.fixture
+def ready_brokers(control_plane):
+    succeed(control_plane.helm("install", CHART, broker=BROKERS))
+    # All three exist before any is ready, as a cold start needs.
+    eventually_sync(lambda: broker_tags(control_plane))
+    control_plane.make_ready("aquifer-broker-")
+    until_disruptions_allowed(control_plane, 1)
+    return control_plane
+
+
+def test_the_released_chart_upgrades_one_component_at_a_time(control_plane, tmp_path):
+    plane = control_plane
+    archive = subprocess.check_output(["git", "archive", RELEASE, "deploy/helm"], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    succeed(plane.helm("install", tmp_path / "deploy/helm", broker=BROKERS))
+    expected, before = workload_tags(plane), plane.items(f"{CORE}/secrets")
+    assert __version__ not in expected.values()
+    for component in ("metadata", "storage", "manager", "coordinator", "broker", "console"):
+        step = f"--set-string={component}.imageTag={__version__}"
+        succeed(plane.helm("upgrade", CHART, "--reuse-values", step))
+        if component in expected:
+            expected[component] = __version__
+        assert workload_tags(plane) == expected
+    after = plane.items(f"{CORE}/secrets")
+    for name in ("aquifer-tls", "aquifer-credentials"):
+        assert before[name]["data"].items() <= after[name]["data"].items()
+
+
+def test_a_rollout_replaces_a_broker_only_when_the_last_one_is_ready(ready_brokers):
+    plane = ready_brokers
+    succeed(plane.helm("upgrade", CHART, broker=BROKERS | {"imageTag": "next"}))
+    for left in (2, 1, 0):
+        expected = [__version__] * left + ["next"] * (3 - left)
+        eventually_sync(lambda expected=expected: broker_tags(plane) == expected)
+        time.sleep(QUIET_S)
+        assert broker_tags(plane) == expected
+        plane.make_ready(f"aquifer-broker-{left}")
+
+
+def test_a_drain_takes_a_broker_only_when_the_last_one_is_ready(ready_brokers):
+    plane = ready_brokers
+    assert plane.evict("aquifer-broker-0")
+    eventually_sync(lambda: broker_tags(plane))
+    time.sleep(QUIET_S)
+    assert not plane.evict("aquifer-broker-1")
+    plane.make_ready("aquifer-broker-0")
+    eventually_sync(lambda: plane.evict("aquifer-broker-1"), 180, 0.5)
+
+
+def test_a_new_volume_size_is_refused_with_a_remedy_that_keeps_the_pods(ready_brokers):
+    plane = ready_brokers
+
+    def upgrade(size):
+        return plane.helm("upgrade", CHART, broker=BROKERS | {"persistence": {"size": size}})
+
+    def pod_ids():
+        pods = plane.items(f"{CORE}/pods")
+        return {pod["metadata"]["uid"] for name, pod in pods.items() if "broker" in name}
+
+    before = pod_ids()
+    assert "--cascade=orphan" in upgrade("204800Mi").stderr
+    plane.call("DELETE", f"{APPS}/statefulsets/aquifer-broker?propagationPolicy=Orphan")
+    eventually_sync(lambda: "aquifer-broker" not in plane.items(f"{APPS}/statefulsets"))
+    succeed(upgrade("204800Mi"))
+    succeed(upgrade("200Gi"))
+    time.sleep(QUIET_S)
+    assert pod_ids() == before
+
+
+def test_a_broker_reads_its_zone_with_the_rights_that_the_chart_gives_it(control_plane, tmp_path):
+    plane = control_plane
+    zones = {"names": ["a", "b"], "source": "node"}
+    succeed(
+        plane.helm("install", CHART, broker=BROKERS, statelessBroker={"enabled": True}, zones=zones)
+    )
+    for prefix in ("aquifer-storage-a-", "aquifer-storage-b-", "aquifer-stateless-"):
+        eventually_sync(
+            lambda prefix=prefix: any(
+                name.startswith(prefix) for name in plane.items(f"{CORE}/pods")
+            )
+        )
+    pod = eventually_sync(lambda: plane.items(f"{CORE}/pods")["aquifer-broker-0"])["spec"]
+    for name, labels in (("zoned", {"topology.kubernetes.io/zone": "b"}), ("bare", {})):
+        plane.call("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}})
+    (tmp_path / "ca.crt").write_bytes(plane.certificate.read_bytes())
+    [container] = pod["initContainers"]
+
+    def run(node, account):
+        issued = plane.call("POST", f"{CORE}/serviceaccounts/{account}/token", {"spec": {}})
+        (tmp_path / "token").write_text(issued["status"]["token"])
+        return subprocess.run(
+            [sys.executable, *container["command"][1:], node, tmp_path, tmp_path / "zone"],
+            env={"KUBERNETES_SERVICE_HOST": LOOPBACK, "KUBERNETES_SERVICE_PORT": str(plane.port)},
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
+
+    assert "HTTP 403" in run("zoned", "default").stderr
+    assert "has no label" in run("bare", pod["serviceAccountName"]).stderr
+    succeed(run("zoned", pod["serviceAccountName"]))
+    assert (tmp_path / "zone").read_text() == "b\n"
