@@ -1,14 +1,13 @@
-"""Short fault runs; tests/soak has the long one. Their diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
+"""A short fault run; tests/soak has the long ones. Its diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
 
 import pytest
-from fixtures.programs import require_program
-from history import coordinators, failovers, faults, misconfigurations, stale_disks
+from history import coordinators, faults
 from history.coordinated import CoordinatedTransactions
 from history.faults import Injection
 from history.run import run_history
 from history.workloads import Workload, standard_workloads
 
-# Their load is paced by the clock. Beside other tests they fall behind it and take three times as long.
+# Its load is paced by the clock. Beside other tests it falls behind and takes three times as long.
 pytestmark = pytest.mark.alone
 
 
@@ -37,18 +36,3 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
     caught = violations.pop("broken", {})
     assert violations == {}
     assert caught.keys() >= {(0, "lost"), (1, "lost"), (2, "lost")}
-
-
-@pytest.mark.timeout(1200)
-async def test_stale_state_costs_no_more_than_the_stated_bound(tmp_path):
-    require_program("faketime")
-    rounds = [
-        [
-            Injection(misconfigurations.duplicate_node_id, 1, 2),
-            Injection(stale_disks.restore_one_disk, 2, 1),
-        ],
-        [Injection(stale_disks.elect_unclean, 1)],
-        [Injection(misconfigurations.skew_broker_clock, 2)],
-        [Injection(failovers.fail_over_to_lagging_standby, 1)],
-    ]
-    assert await run_history(tmp_path, standard_workloads(), rounds, lease_s=8) == {}

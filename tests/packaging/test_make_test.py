@@ -2,24 +2,39 @@
 
 import os
 import re
+import shutil
 import subprocess
 
 from fixtures.deployment.members import ROOT
 
+# One test of each kind, since collecting the whole suite four times takes minutes.
+SAMPLES = {
+    "unit/test_a.py": "def test_quick(): pass\ndef test_needs_a_program(minio_server): pass",
+    "unit/test_b.py": "import pytest\n@pytest.mark.alone\ndef test_alone(): pass",
+    "e2e/test_main_job.py": "def test_main_job(): pass",
+    "e2e/test_c.py": "def test_slow_folder(): pass",
+    "soak/test_d.py": "def test_soak(): pass",
+    "conftest.py": "pytest_plugins = ['scheduling']",
+}
 
-def collected(target, paths=""):
-    argv = ["make", "--assume-old=setup", target, f"ARGS=--collect-only -q {paths}"]
+
+def collected(folder, target):
+    argv = ["make", "--assume-old=setup", target, "ARGS=--collect-only -q"]
     output = subprocess.check_output(
-        argv, cwd=ROOT, env=os.environ | {"MAKEFLAGS": ""}, text=True, timeout=280
+        argv, cwd=folder, env=os.environ | {"MAKEFLAGS": ""}, text=True, timeout=280
     )
-    return [line for line in output.splitlines() if line.startswith("tests/") and "::" in line]
+    return sorted(re.findall(r"^tests/.*::test_(\w+)", output, re.MULTILINE))
 
 
-def test_the_two_targets_partition_the_suite():
-    quick, slow = collected("test"), collected("test-slow")
-    assert quick
-    assert slow
-    assert sorted(quick + slow) == sorted(collected("test", "tests"))
+def test_the_two_targets_partition_the_suite(tmp_path):
+    for name, text in SAMPLES.items():
+        (tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "tests" / name).write_text(text)
+    shutil.copy(ROOT / "tests/fixtures/scheduling.py", tmp_path / "tests")
+    for name in ("Makefile", "pyproject.toml", ".venv"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    assert collected(tmp_path, "test") == ["main_job", "quick"]
+    assert collected(tmp_path, "test-slow") == ["alone", "needs_a_program", "slow_folder"]
 
 
 def test_ci_calls_the_checks_and_both_targets():
