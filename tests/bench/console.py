@@ -21,6 +21,7 @@ from fixtures.stack.console import Visitor
 _SCALE = float(os.environ.get("AQUIFER_BENCH_SCALE", "1"))
 _WIDE = max(1, int(5_000 * _SCALE))
 _NARROW = {f"topic-{number}": 10 for number in range(max(1, int(500 * _SCALE)))}
+_PARTITIONS = _WIDE + sum(_NARROW.values())
 _ROUNDS = max(2, int(30 * _SCALE))
 _WAIT_S = 600
 
@@ -33,7 +34,9 @@ async def measure():
                 await visitor.until("/", "Everything is up")
             async with _console(stack) as visitor:
                 started_s = time.monotonic()
-                await visitor.until("/", "Everything is up", "wide tiered", "Broker 1 up")
+                await visitor.until(
+                    "/", "Everything is up", f"{_PARTITIONS:,} partitions", "Broker 1 up"
+                )
                 return {"first_overview_ms": 1000 * (time.monotonic() - started_s)} | await _browse(
                     visitor
                 )
