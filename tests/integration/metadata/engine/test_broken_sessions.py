@@ -47,23 +47,36 @@ async def test_session_on_demoted_primary_is_discarded(
     assert await found(manager(one_connection), partition, 0, 5) == segment.segment_id
 
 
+async def select_one(connection: AsyncConnection) -> int:
+    return await connection.scalar(text("SELECT 1"))
+
+
+async def in_a_pipeline(connection: AsyncConnection) -> int:
+    """The driver sends a statement with several sets of parameters in pipeline mode."""
+    await connection.execute(text("SELECT CAST(:n AS int)"), [{"n": 1}, {"n": 2}])
+    return 1
+
+
+@pytest.mark.parametrize("work", [select_one, in_a_pipeline])
 @pytest.mark.parametrize("kind", ["read", "snapshot", "write"])
 async def test_cancellation_at_any_point_leaves_connection_usable(
     one_connection: Database,
     kind: str,
+    work: Callable[[AsyncConnection], Any],
     no_collection: None,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else it is lost to the pool, or what later callers write through it is never committed."""
+    """Else it is lost to the pool, later callers read no rows, or what they write is never committed."""
     # As when the event loop is busy: the driver lets others run wherever it could.
     monkeypatch.setattr("psycopg.waiting.MAX_BUSY_TIME", 0.0)
     use = getattr(one_connection, kind)
     pool = one_connection.engine.pool
     for wait in count():
-        used = CutOff(use(lambda connection: connection.scalar(text("SELECT 1"))), wait)
+        used = CutOff(use(work), wait)
         task = asyncio.create_task(used.run())
         await asyncio.wait([task])
         await eventually(lambda: pool.checkedout() == 0)  # type: ignore[attr-defined]
+        assert await one_connection.read(select_one) == 1
         assert await one_connection.read(is_committing_alone)
         if not task.cancelled():
             break

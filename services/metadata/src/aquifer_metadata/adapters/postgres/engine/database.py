@@ -16,6 +16,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.runtime.backoff import Backoff
+from psycopg.pq import PipelineStatus
 from sqlalchemy import event, text
 from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
@@ -200,6 +201,11 @@ class Database:
             attempt += 1
             try:
                 return await self._attempt(work, transaction=transaction, commits=commits)
+            except AssertionError as error:
+                # psycopg raises this in place of a cancellation that arrives as it enters pipeline mode.
+                if isinstance(error.__context__, asyncio.CancelledError):
+                    raise error.__context__ from None
+                raise
             except _RepeatableError as error:
                 if attempt >= self.options.attempts:
                     raise error.final from error
@@ -246,7 +252,7 @@ class Database:
 
     async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        returned = asyncio.create_task(connection.close())
+        returned = asyncio.create_task(_close(connection))
         self._returns.add(returned)
         returned.add_done_callback(self._returned)
         await asyncio.shield(returned)
@@ -299,6 +305,16 @@ async def _connected(engine: AsyncEngine) -> AsyncConnection:
         # Traceback frames would keep a half-open socket alive, and the server waiting, until
         # collected.
         raise cancelled.with_traceback(None) from None
+
+
+async def _close(connection: AsyncConnection) -> None:
+    """A connection that was left in pipeline mode is discarded: its queries would seem to find no rows."""
+    assert connection.sync_connection is not None
+    if not connection.invalidated:
+        driver: Any = connection.sync_connection.connection.driver_connection
+        if driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
+            await connection.invalidate()
+    await connection.close()
 
 
 async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
