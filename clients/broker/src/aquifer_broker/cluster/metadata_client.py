@@ -116,7 +116,10 @@ class GrpcClusterMetadata:
             broker=broker_to_pb(broker),
             topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults),
         )
-        answer = await call_unary(self._stub.RegisterBroker, request, deadline_s=_LEASE_DEADLINE_S)
+        # It changes every partition of the broker.
+        answer = await call_unary(
+            self._stub.RegisterBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S
+        )
         return Lease(
             cluster_id=answer.cluster_id,
             broker_epoch=answer.broker_epoch,

@@ -1,6 +1,7 @@
 """Rows of brokers, topics and partitions <-> domain values."""
 
 import asyncio
+import json
 import uuid
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -36,12 +37,11 @@ from sqlalchemy import (
     literal,
     select,
     tuple_,
-    update,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
-from sqlalchemy.sql.expression import bindparam
 
+from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
     broker_config,
@@ -56,6 +56,7 @@ PartitionKey = tuple[uuid.UUID, int]
 
 _ROWS_PER_STEP = 1_000
 _ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_MODE, DISKLESS_USED)
+_UPDATE_PARTITIONS = update_of_rows(topic_partition, keep={topic_partition.c.resumed_at.name})
 
 IS_COORDINATED: Final = topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
 """A condition on partitions."""
@@ -291,29 +292,8 @@ async def insert_partitions(
 async def update_partitions(
     connection: AsyncConnection, changed: Collection[tuple[PartitionKey, PartitionInfo]]
 ) -> None:
-    """Writes the changed state of partitions."""
+    """Writes the changed state of partitions in one statement, since a broker's lease or deadline waits for it."""
     if not changed:
         return
-    statement = (
-        update(topic_partition)
-        .where(
-            topic_partition.c.topic_id == bindparam("of_topic"),
-            topic_partition.c.partition == bindparam("of_partition"),
-        )
-        .values(
-            {
-                column.name: bindparam(f"new_{column.name}")
-                for column in topic_partition.columns
-                if not column.primary_key and column is not topic_partition.c.resumed_at
-            }
-        )
-    )
-    await connection.execute(
-        statement, [_update_parameters(topic_id, value) for (topic_id, _), value in changed]
-    )
-
-
-def _update_parameters(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any]:
-    values = partition_values(topic_id, value)
-    keys = {"of_topic": values.pop("topic_id"), "of_partition": values.pop("partition")}
-    return keys | {f"new_{name}": column for name, column in values.items()}
+    rows = [partition_values(topic_id, value) for (topic_id, _), value in changed]
+    await connection.execute(_UPDATE_PARTITIONS, {"rows": json.dumps(rows, default=str)})

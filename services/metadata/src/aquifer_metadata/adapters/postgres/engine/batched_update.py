@@ -1,12 +1,12 @@
-"""Group commit of conditional single-row updates."""
+"""Updates many rows in one statement, and group commit of conditional single-row updates."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.runtime.gathered import RequestBatcher
-from sqlalchemy import Table, text
+from sqlalchemy import Table, TextClause, text
 from sqlalchemy.exc import DataError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -23,26 +23,35 @@ WHERE {key} AND ({condition}) RETURNING batch.number
 """
 
 
+def update_of_rows(
+    table: Table, *, condition: str = "true", keep: Collection[str] = ()
+) -> TextClause:
+    """Replaces rows by primary key with those in the JSON array `:rows`, except for the columns to `keep`.
+
+    `condition` is SQL that compares the rows `stored` and `given`. Returns the positions of the replaced rows, from 1.
+    """
+    equals = '"{0}" = given."{0}"'.format
+    changed = [each.name for each in table.c if not each.primary_key and each.name not in keep]
+    return text(
+        _UPDATE.format(
+            table=table.name,
+            assignments=", ".join(map(equals, changed)),
+            key=" AND ".join("stored." + equals(each.name) for each in table.primary_key),
+            condition=condition,
+        )
+    )
+
+
 class BatchedUpdate:
     """Replaces rows by primary key. Concurrent callers share one statement and one commit."""
 
     def __init__(self, database: Database, table: Table, condition: str) -> None:
-        """`condition` is SQL that compares the rows `stored` and `given`."""
+        """`condition` is that of `update_of_rows`."""
         self._database = database
         self._client_texts = {
             each.name: each.type for each in table.c if isinstance(each.type, ClientText)
         }
-        equals = '"{0}" = given."{0}"'.format
-        self._statement = text(
-            _UPDATE.format(
-                table=table.name,
-                assignments=", ".join(
-                    equals(each.name) for each in table.c if not each.primary_key
-                ),
-                key=" AND ".join("stored." + equals(each.name) for each in table.primary_key),
-                condition=condition,
-            )
-        )
+        self._statement = update_of_rows(table, condition=condition)
         self._batcher: RequestBatcher[str, bool] = RequestBatcher(
             self._execute,
             most_at_once=1,
