@@ -68,3 +68,6 @@ def test_a_retired_broker_stays_away_and_an_added_one_returns(folders):
     brokers = first.aquifer("brokers", "list")["brokers"]
     assert [(each["broker_id"], each["rack"]) for each in brokers] == [(2, "b")]
     assert consume(first.state["bootstrap_servers"], "t", 1)[0].value() == b"kept"
+
+    first.do("add-broker", "--stateless")
+    assert [each["state"] for each in first.aquifer("brokers", "list")["brokers"]] == ["up", "up"]

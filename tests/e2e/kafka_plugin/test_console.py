@@ -1,0 +1,23 @@
+"""The console shows what Apache Kafka has tiered through the plugin."""
+
+import pytest
+from fixtures.apache_kafka.cluster import KAFKA_GROUP
+from fixtures.clients.kafka_traffic import records_of
+from fixtures.stack.console import running_console
+
+pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+
+
+async def test_a_tiered_topic_has_a_bar_and_segments_with_their_history(kafka_suite, kafka_topics):
+    topic = await kafka_topics(batches=1)
+    await topic.produce(records_of(3))
+    await topic.until_cold()
+    segments = [str(each.segment_id.id) for each in await topic.segments(0)]
+    endpoints = {role: kafka_suite.stack.address(role) for role in ("metadata", "storage")}
+    async with running_console(endpoints) as visitor:
+        await visitor.until("/", "Everything is up")
+        await visitor.until(f"/topics?search={topic.name}", f"{topic.name} Apache Kafka")
+        page = await visitor.until(f"/topics/{topic.name}", "are in the bucket", *segments)
+        assert "Cannot read" not in page.text
+        link = page.links(f"segment={segments[0]}")[0]
+        await visitor.until(f"/topics/{topic.name}{link}", "History", "copy started")
