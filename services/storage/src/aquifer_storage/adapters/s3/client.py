@@ -23,7 +23,7 @@ from aquifer_storage.adapters.s3.aws_credentials import (
     default_region,
 )
 from aquifer_storage.adapters.s3.connections import connection_pools
-from aquifer_storage.adapters.s3.endpoint import check_bucket, checked_address, chosen_region
+from aquifer_storage.adapters.s3.endpoint import check_bucket, checked_address, chosen_regions
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
@@ -43,7 +43,7 @@ class S3Options:
 
     Attributes:
         endpoint: host:port. An https:// prefix or `secure` enables TLS.
-        region: of the bucket; None takes it from an AWS endpoint, else from `default_region`.
+        region: of the bucket, unless an AWS endpoint names one; None: `default_region`.
         connections: number of connections and threads; further requests wait.
         hedge_ratio: maximum fraction of GETs that are hedged.
         connect_timeout_s: connection timeout.
@@ -104,20 +104,20 @@ class S3Client(CheckedWrites):
     def __init__(self, options: S3Options) -> None:
         secure = options.secure or options.endpoint.lstrip().startswith("https://")
         address = checked_address(options.endpoint)
-        region = chosen_region(
+        regions = chosen_regions(
             address, options.region, default_region(options.credentials_provider)
         )
         check_bucket(
             address,
             secure=secure,
-            region=region,
+            region=regions.first,
             bucket=options.bucket,
             key_prefix=options.key_prefix,
         )
         provider = _credentials(options)
         super().__init__(
             address,
-            region=region,
+            region=regions.first,
             secure=secure,
             http_client=connection_pools(
                 urllib3.Timeout(connect=options.connect_timeout_s, read=options.read_timeout_s),
@@ -132,6 +132,7 @@ class S3Client(CheckedWrites):
             credentials=provider,
         )
         self.bucket = options.bucket
+        self.regions = regions
         self.sign_payloads = options.sign_payloads
         self.sse_headers = _sse_headers(options)
         self._credentials = provider
@@ -292,7 +293,8 @@ class S3Client(CheckedWrites):
         return list(islice(found, page_objects))
 
     def ensure_bucket(self, *, create: bool) -> bool:
-        """Whether the bucket exists, after creating it if needed."""
+        """Whether the bucket exists, after creating it if needed and its region is certain."""
+        create = create and self.regions.contradiction is None
         try:
             self._probe()
         except S3Error as error:

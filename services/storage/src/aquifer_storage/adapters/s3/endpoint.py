@@ -1,21 +1,25 @@
 """Checks the address of a bucket, and chooses its region."""
 
 import re
+from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
+import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
 from minio.helpers import BaseURL, check_bucket_name, check_object_name
 
-_AWS_HOST: Final = re.compile(r".*\.amazonaws\.com(\.cn)?")
+logger = structlog.get_logger(__name__)
+
 _DIRECTORY_BUCKET_SUFFIXES: Final = ("--x-s3", "--xa-s3")
 _NO_DIRECTORY_BUCKETS: Final = (
     "S3 Express directory buckets are not supported, because their listings are unsorted;"
     " use a general purpose bucket"
 )
 _AWS_REMEDY: Final = "use https://s3.<region>.amazonaws.com"
-# Hosts that cannot work, and why. The first match applies.
+_INCLUDES_BUCKET: Final = r"it includes a bucket; use https://\g<service>, and set s3.bucket"
+# AWS hosts that cannot work, and why. The first match applies.
 _UNUSABLE_HOSTS: Final = (
     (r"(.+\.)?s3express-.+\.amazonaws\.com(\.cn)?", _NO_DIRECTORY_BUCKETS),
     (
@@ -28,11 +32,32 @@ _UNUSABLE_HOSTS: Final = (
         r"this legacy form is not supported; use https://s3.\g<region>.amazonaws.com",
     ),
     (
-        r"(?!(bucket|accesspoint)\.vpce-).+\.(?P<service>s3([.-][a-z0-9.-]+)?\.amazonaws\.com(\.cn)?"
-        r"|s3\.[a-z0-9-]+\.backblazeb2\.com|[a-z0-9]+\.digitaloceanspaces\.com|storage\.googleapis\.com)",
-        r"it includes a bucket; use https://\g<service>, and set s3.bucket",
+        r"(?!(bucket|accesspoint)\.vpce-).+\.(?P<service>s3([.-][a-z0-9.-]+)?\.amazonaws\.com(\.cn)?)",
+        _INCLUDES_BUCKET,
     ),
 )
+_LOAD_BALANCER_SUFFIX: Final = ".elb.amazonaws.com"
+# These take the bucket setting for a folder. Listings fail, but what was stored there must stay readable.
+_BUCKET_HOST: Final = re.compile(
+    r".+\.(?P<service>s3\.[a-z0-9-]+\.backblazeb2\.com|[a-z]+\d\.digitaloceanspaces\.com"
+    r"|storage\.googleapis\.com)"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Regions:
+    """Where to look for a bucket.
+
+    Attributes:
+        first: where requests go.
+        other: where they go once AWS says that the bucket is there. Releases up to 0.2.0 ignored the
+            endpoint's region and used this one.
+        contradiction: describes settings that name two regions, in which case no bucket is created.
+    """
+
+    first: str
+    other: str | None = None
+    contradiction: str | None = None
 
 
 def checked_address(endpoint: str) -> str:
@@ -58,27 +83,26 @@ def checked_address(endpoint: str) -> str:
     if not host:
         raise _refused("endpoint", f"is {quotable(address)!r}; give a host and a port below 65536")
     for pattern, problem in _UNUSABLE_HOSTS:
-        if match := re.fullmatch(pattern, host):
+        if (match := re.fullmatch(pattern, host)) and not host.endswith(_LOAD_BALANCER_SUFFIX):
             raise _refused("endpoint", f"is {quotable(host)}: {match.expand(problem)}")
+    if match := _BUCKET_HOST.fullmatch(host):
+        logger.warning("s3_endpoint_cannot_list", host=host, cause=match.expand(_INCLUDES_BUCKET))
     return address
 
 
-def chosen_region(address: str, configured: str | None, default: str) -> str:
-    """Return the configured region, else the one in an AWS host's name, else the default.
-
-    minio rebuilds AWS host names from the region, so a contradiction would send requests elsewhere.
-
-    Raises:
-        InvalidConfigurationError: the host is in another region than the configured one.
-    """
-    named = _aws_region(address)
-    if named and configured and named != configured:
-        raise _refused(
-            "region",
-            f"is {quotable(configured)}, but the endpoint is in {named}; set both to the bucket's region."
-            f" A bucket that an earlier release used with these settings is in {quotable(configured)}",
-        )
-    return named or (default if configured is None else configured)
+def chosen_regions(address: str, configured: str | None, default: str) -> Regions:
+    """Prefer the region in an AWS host's name, because minio rebuilds that name from the region."""
+    named, given = _aws_region(address), default if configured is None else configured
+    if not named or given in (named, ""):
+        return Regions(first=named or given)
+    if configured is None:
+        return Regions(first=named, other=given)
+    contradiction = (
+        f"s3.region is {quotable(given)}, but the endpoint is in {named};"
+        " set both to the bucket's region"
+    )
+    logger.warning("s3_region_contradicts_endpoint", cause=contradiction)
+    return Regions(first=named, other=given, contradiction=contradiction)
 
 
 def check_bucket(address: str, *, secure: bool, region: str, bucket: str, key_prefix: str) -> None:
@@ -87,9 +111,6 @@ def check_bucket(address: str, *, secure: bool, region: str, bucket: str, key_pr
     Raises:
         InvalidConfigurationError: no request can be made with these settings.
     """
-    is_aws = bool(_AWS_HOST.fullmatch(_host(address)))
-    if is_aws and bucket.endswith(_DIRECTORY_BUCKET_SUFFIXES):
-        raise _refused("bucket", f"is {quotable(bucket)}: {_NO_DIRECTORY_BUCKETS}")
     if not re.fullmatch(r"([a-zA-Z0-9]([\w-]{0,61}[a-zA-Z0-9])?)?", region, re.ASCII):
         raise _refused("region", f"is {quotable(region)!r}; give a name such as eu-central-1")
     try:
@@ -97,6 +118,8 @@ def check_bucket(address: str, *, secure: bool, region: str, bucket: str, key_pr
         url.build(method="GET", region=region, bucket_name=bucket)
     except ValueError as error:
         raise _refused("endpoint", f"cannot be used: {error}; {_AWS_REMEDY}") from None
+    if url.is_aws_host and bucket.endswith(_DIRECTORY_BUCKET_SUFFIXES):
+        raise _refused("bucket", f"is {quotable(bucket)}: {_NO_DIRECTORY_BUCKETS}")
     try:
         check_bucket_name(bucket, s3_check=url.is_aws_host)
     except ValueError:

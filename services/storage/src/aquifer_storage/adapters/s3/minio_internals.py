@@ -5,15 +5,20 @@ minio has no public way to send single multipart requests, conditional headers o
 
 import hashlib
 from datetime import datetime
-from typing import Final, cast
+from typing import Any, Final, cast
 
+import structlog
 from aquifer_core.formats.batches.checksum import Buffer
 from minio import Minio
 from minio.credentials.credentials import Credentials
 from minio.datatypes import ListMultipartUploadsResult
-from minio.error import InvalidResponseError
+from minio.error import InvalidResponseError, S3Error
 from minio.helpers import DictType
 from urllib3 import BaseHTTPResponse
+
+from aquifer_storage.adapters.s3.endpoint import Regions
+
+logger = structlog.get_logger(__name__)
 
 CRC32C_HEADER: Final = "x-amz-checksum-crc32c"
 MD5_HEADER: Final = "Content-MD5"
@@ -25,8 +30,11 @@ class BucketRequests(Minio):
     """Low-level requests to one bucket."""
 
     bucket: str
+    regions: Regions
     sign_payloads: bool
     """Whether signatures cover the SHA-256 of bodies sent without TLS, rather than only their checksum."""
+    _found_in: str | None = None
+    """`regions.other`, once AWS has said that the bucket is there."""
 
     def stored_key(self, key: str) -> str:
         """Return the name of a key or prefix in the bucket."""
@@ -74,6 +82,26 @@ class BucketRequests(Minio):
     def close(self) -> None:
         """Close idle connections; those in use are closed when their requests end."""
         self._http.clear()
+
+    def _get_region(self, bucket_name: str | None = None) -> str:
+        return self._found_in or super()._get_region(bucket_name)
+
+    def _execute(self, *args: Any, **kwargs: Any) -> BaseHTTPResponse:
+        """Follow a redirect to `regions.other`, and stay there."""
+        other = None if self._found_in else self.regions.other
+        try:
+            return super()._execute(*args, **kwargs)
+        except S3Error as error:
+            if other is None or error.response.headers.get("x-amz-bucket-region") != other:
+                raise
+        self._found_in = other
+        logger.warning(
+            "bucket_not_in_region_of_endpoint",
+            bucket=self.bucket,
+            region=other,
+            remedy="set s3.endpoint to this region",
+        )
+        return super()._execute(*args, **kwargs)
 
     def _build_headers(
         self,

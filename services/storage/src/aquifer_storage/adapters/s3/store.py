@@ -166,9 +166,9 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         if not await self.request(
             "head_bucket", "", lambda client: client.ensure_bucket(create=options.create_bucket)
         ):
-            raise RefusedByStoreError(
-                f"bucket {options.bucket} does not exist at {options.endpoint}"
-            )
+            missing = f"bucket {options.bucket} does not exist at {options.endpoint}"
+            contradiction = self._client.regions.contradiction
+            raise RefusedByStoreError(f"{missing}; {contradiction}" if contradiction else missing)
 
     async def store_time_ms(self) -> int | None:
         """The store's time, at one-second resolution; None if not reported."""
