@@ -137,6 +137,11 @@ FAULTS = {
     ),
     "no listing": ("list_objects", Fault(status=500, code="InternalError"), "listing"),
     "no deletion": ("delete_object", Fault(status=501, code="NotImplemented"), "deletion"),
+    "uploads may not be listed": (
+        "list_uploads",
+        Fault(status=403, code="AccessDenied"),
+        "deletion",
+    ),
 }
 
 
@@ -213,11 +218,13 @@ class Limited(FilesystemObjectStore):
     """Each of its faults concerns one check."""
 
     async def put(self, key: str, data: Buffer) -> Written:
-        if len(data) > 4 << 20 or "t" * 249 in key:
-            raise InternalError("too large")
+        if "t" * 249 in key:
+            raise InternalError("too long")
         return await super().put(key, data)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
+        if len(data) > 4 << 20:
+            raise InternalError("too large")
         return Written.NOT if "/create/" in key else await super().create(key, data)
 
     async def is_stamped(self, key: str) -> bool | None:

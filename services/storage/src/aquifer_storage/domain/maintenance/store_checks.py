@@ -70,6 +70,10 @@ async def _ranged_reads(context: CheckContext) -> str:
         "a body was returned in unexpected sizes",
     )
     _expect(b"".join(pieces) == data[7:607], "adjacent ranges differ from what was written")
+    pieces = [piece async for piece in context.objects.read(key, _MIB - 10, [5, 100])]
+    _expect(
+        pieces == [data[-10:-5], data[-5:]], "adjacent ranges are not truncated at the object's end"
+    )
     return "ranges are exact and truncated at the end of the object"
 
 
@@ -89,7 +93,8 @@ async def _checksums(context: CheckContext) -> str:
 async def _create(context: CheckContext) -> str:
     """The write of segments, WAL files and manifests. `_conditional_put` tests whether it is exclusive."""
     key = context.key("o")
-    _expect(bool(await context.objects.create(key, b"new")), "a new object is refused as existing")
+    written = await context.objects.create(key, b"new", sha256=hashlib.sha256(b"new").hexdigest())
+    _expect(bool(written), "a new object is refused as existing")
     _expect(await context.objects.get(key) == b"new", "a new object differs from what was written")
     await context.objects.delete([key])
     _expect(
@@ -115,7 +120,7 @@ async def _replace(context: CheckContext) -> str:
 async def _large_bodies(context: CheckContext) -> str:
     """Proxies in front of a store often limit the size of a request."""
     key, size_bytes = context.key("o"), context.largest_body_bytes
-    await context.objects.put(key, bytes(size_bytes))
+    await context.objects.create(key, bytes(size_bytes))
     found_bytes = await context.objects.size_bytes(key)
     await context.objects.delete([key])
     _expect(found_bytes == size_bytes, f"wrote {size_bytes} bytes and found {found_bytes}")
@@ -310,6 +315,8 @@ async def _deletion(context: CheckContext) -> str:
     await context.objects.delete([keys[0], context.key("never")])
     left = [at.key async for at in context.objects.list_objects(context.folder)]
     _expect(left == [keys[2]], f"{len(left)} objects are left instead of 1")
+    # Ends every deletion of a segment, which survives a store without this request, but not a denial.
+    await context.objects.abort_uploads(keys[0])
     return "deleting single objects works and is idempotent"
 
 
@@ -405,7 +412,11 @@ STORE_CHECKS: Final = (
         run=_object_ages,
         without="what failed copies leave behind is swept too early or never",
     ),
-    Check(name="deletion", run=_deletion),
+    Check(
+        name="deletion",
+        run=_deletion,
+        on_failure="deleting a segment cannot finish: let the credentials delete objects and, on S3, list multipart uploads",
+    ),
     Check(
         name="versioning",
         run=_versioning,
