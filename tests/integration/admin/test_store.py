@@ -4,7 +4,7 @@ import pytest
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.app import running_server
-from aquifer_storage.settings import S3Settings, StorageSettings
+from aquifer_storage.settings import CopySettings, S3Settings, StorageSettings
 from fixtures.faulty_s3 import Fault, FaultyS3
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.storage.object_store import S3Endpoint
@@ -15,6 +15,7 @@ from pydantic import SecretStr
 def settings(s3_server: S3Endpoint, bucket: str, faulty_s3: FaultyS3) -> StorageSettings:
     return StorageSettings(
         grpc=GrpcServerSettings(drain_grace_s=0.2),
+        copying=CopySettings(single_put_max_bytes=6 << 20, part_size_bytes=5 << 20),
         s3=S3Settings(
             endpoint=faulty_s3.address,
             bucket=bucket,
@@ -36,7 +37,7 @@ async def test_a_store_that_does_everything_passes(settings: StorageSettings) ->
         assert document["failed"] == document["degraded"] == []
         assert {each["outcome"] for each in document["checks"]} == {"ok"}
         assert len(document["checks"]) > 10
-        assert any("64 MiB" in each["message"] for each in document["checks"])
+        assert any("6 MiB" in each["message"] for each in document["checks"])
         shown = await admin(server).run("store", "check")
     assert shown.code == 0
     assert "conditional-put" in shown.out

@@ -56,9 +56,10 @@ def store(
 
 
 async def checked(
-    store: S3ObjectStore | FilesystemObjectStore, clock: SkewedClock
+    store: S3ObjectStore | FilesystemObjectStore, clock: SkewedClock, *only: str
 ) -> list[CheckResult]:
-    check = StoreCheck(store, store, STORE_CHECKS, clock=clock, key_prefix="p/", deadline_s=20)
+    checks = [each for each in STORE_CHECKS if not only or each.name in only]
+    check = StoreCheck(store, store, checks, clock=clock, key_prefix="p/", deadline_s=20)
     return [result async for result in check.run()]
 
 
@@ -99,7 +100,7 @@ async def test_old_check_objects_are_deleted_and_concurrent_ones_kept(
     )
     await store.put(crashed, b"1")
     await store.put(running, b"1")
-    await checked(store, clock)
+    await checked(store, clock, "create")
     assert [found.key async for found in store.list_objects("")] == [running]
 
 
@@ -108,7 +109,7 @@ async def test_a_wrong_clock_is_reported(
     files: FilesystemObjectStore, clock: SkewedClock, skew_ms: int, text: str
 ) -> None:
     clock.skew_ms = skew_ms
-    (result,) = [each for each in await checked(files, clock) if each.name == "clock"]
+    (result,) = [each for each in await checked(files, clock, "clock") if each.name == "clock"]
     assert result.outcome is Outcome.DEGRADED
     assert text in result.message
 
@@ -151,9 +152,10 @@ async def test_a_store_that_cannot_be_used_fails_by_name(
 ) -> None:
     operation, fault, name = given
     faulty_s3.fail(operation, fault=fault, key_part=f"/{name}/")
-    results = await checked(s3, clock)
+    results = await checked(s3, clock, name, "clock")
     failed = [each for each in outcomes(results, Outcome.FAILED) if each != "clean-up"]
     assert failed == [name], results
+    assert "clock" in outcomes(results, Outcome.OK)
 
 
 async def test_a_store_without_upload_listing_is_usable(

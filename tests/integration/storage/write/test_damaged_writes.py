@@ -179,7 +179,8 @@ async def test_check_counts_only_checksum_rejections(
     store: S3ObjectStore, faulty_s3: FaultyS3, answer: Fault, text: str
 ) -> None:
     faulty_s3.fail("put_object", fault=answer, key_part="damaged-bodies/damaged")
-    check = StoreCheck(store, store, STORE_CHECKS, clock=SystemClock())
+    checks = [each for each in STORE_CHECKS if each.name == "damaged-bodies"]
+    check = StoreCheck(store, store, checks, clock=SystemClock())
     (result,) = [each async for each in check.run() if each.name == "damaged-bodies"]
     assert result.outcome is Outcome.DEGRADED
     assert text in result.message
