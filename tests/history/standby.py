@@ -70,8 +70,7 @@ async def streaming_standby(cluster):
     shutil.copy(cluster.postgres.root / "postgres.password", root)
     try:
         with hold_port() as port:
-            programs = Path(cluster.postgres.spec().argv[0]).parent
-            server = EmbeddedPostgres(root, port, fsync=False, name="standby", programs=programs)
+            server = EmbeddedPostgres(root, port, fsync=False, name="standby")
             await _base_backup(cluster, server)
             async with ChildProcess(server.spec(), log_dir=cluster.logs) as process:
                 standby = Standby(cluster, server, process)

@@ -6,6 +6,8 @@ import shutil
 import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_metadata.adapters.postgres.engine import server
+from aquifer_standalone.ports import hold_port
+from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.postgres_programs import (
     OLDEST_SUPPORTED,
     preferred_programs,
@@ -44,6 +46,8 @@ def test_a_new_folder_takes_the_first_usable_server_on_path(tmp_path, install):
     install("client", "17.1", ["initdb"])
     install("incomplete", "17.1", ["postgres"])
     install("broken", "unknown")
+    shutil.copy(install("mixed", "17.1") / "initdb", install("mixed-2", "16.1"))
+    (tmp_path / "mixed/initdb").write_text("#!/bin/sh\nexit 127\n")
     assert preferred_programs(tmp_path) == wheel_programs()
     usable = install("usable", f"{OLDEST_SUPPORTED}.18 (Debian)")
     install("later", "19beta1")
@@ -80,6 +84,33 @@ def test_only_the_same_major_version_replaces_removed_programs(tmp_path, install
         preferred_programs(tmp_path)
     same = install("same", "16.2")
     assert preferred_programs(tmp_path) == same
+
+
+def test_an_installation_upgraded_in_place_opens_only_upgraded_data(tmp_path, install):
+    create_data(tmp_path, 16, creator := install("creator", "16.1"))
+    shutil.rmtree(creator)
+    install("creator", "17.1")
+    with pytest.raises(InvalidConfigurationError, match="needs PostgreSQL 16"):
+        preferred_programs(tmp_path)
+    (tmp_path / "postgres/PG_VERSION").write_text("17\n")
+    assert preferred_programs(tmp_path) == creator
+
+
+def test_data_without_a_version_is_refused(tmp_path):
+    create_data(tmp_path, "", wheel_programs())
+    with pytest.raises(InvalidConfigurationError, match="PG_VERSION is damaged"):
+        preferred_programs(tmp_path)
+
+
+def test_data_copied_in_after_construction_gets_its_version(tmp_path, install):
+    """A standby's folder is filled from a primary that runs the server on PATH."""
+    system = install("system", "16.1")
+    with hold_port() as port:
+        standby = EmbeddedPostgres(tmp_path, port)
+        assert standby.spec().argv[0] == str(wheel_programs() / "postgres")
+        (tmp_path / "postgres").mkdir()
+        (tmp_path / "postgres/PG_VERSION").write_text("16\n")
+        assert standby.spec().argv[0] == str(system / "postgres")
 
 
 def test_the_oldest_version_is_that_of_the_metadata_service():

@@ -4,6 +4,7 @@ import os
 import secrets
 import shutil
 import signal
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -17,7 +18,7 @@ from aquifer_standalone.postgres_programs import programs_of_data, record_progra
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.readiness import postgres_ready
 from aquifer_standalone.spec import ProcessSpec
-from aquifer_standalone.unprivileged import unprivileged_user
+from aquifer_standalone.unprivileged import UnprivilegedUser, unprivileged_user
 
 _BINARIES = wheel_programs()
 _USER = "aquifer"
@@ -56,12 +57,8 @@ class EmbeddedPostgres:
         name: str = "postgres",
         programs: Path | None = None,
     ) -> None:
-        """`programs` is the folder of PostgreSQL's programs; None takes those of existing data, or else the wheel's.
-
-        Raises:
-            InvalidConfigurationError: the data needs a version that is not installed.
-        """
-        self._programs = programs or programs_of_data(root) or _BINARIES
+        """`programs` is the folder of PostgreSQL's programs; None takes those of existing data, or else the wheel's."""
+        self._programs = programs
         self.root = root.resolve()
         self.database = database
         self._name = name
@@ -71,9 +68,6 @@ class EmbeddedPostgres:
         self.root.mkdir(parents=True, exist_ok=True)
         self._password = kept_text(
             self.root / "postgres.password", lambda: secrets.token_urlsafe(24)
-        )
-        self._user = unprivileged_user(
-            self._data_dir, (self._programs / "postgres", self._programs / "initdb")
         )
 
     @property
@@ -86,26 +80,32 @@ class EmbeddedPostgres:
         return f"postgresql://{_USER}:{self._password}@{LOOPBACK}:{self._port.number}/{database}"
 
     def spec(self) -> ProcessSpec:
-        """Describe the server to a supervisor."""
+        """Describe the server to a supervisor, for the data that the folder has now.
+
+        Raises:
+            InvalidConfigurationError: the data needs a version that is not installed.
+        """
+        programs = self._programs or programs_of_data(self.root) or _BINARIES
+        user = unprivileged_user(self._data_dir, (programs / "postgres", programs / "initdb"))
         settings = {**_SETTINGS, "port": str(self._port.number)}
         if not self._fsync:
             settings |= _SETTINGS_WITHOUT_FSYNC
         flags = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
         return ProcessSpec(
             name=self._name,
-            argv=(str(self._programs / "postgres"), "-D", str(self._data_dir), *flags),
+            argv=(str(programs / "postgres"), "-D", str(self._data_dir), *flags),
             env={"LC_ALL": "C"},
             cwd=self.root,
-            prepare=self._initialise,
+            prepare=partial(self._initialise, programs, user),
             readiness=self._ready,
             ports=(self._port,),
             ready_timeout_s=60.0,
-            run_as=self._user,
+            run_as=user,
             # "Fast" shutdown: sessions are ended, not waited for.
             stop_signal=signal.SIGINT,
         )
 
-    async def _initialise(self) -> None:
+    async def _initialise(self, programs: Path, user: UnprivilegedUser | None) -> None:
         """Create the database cluster in a temporary folder, then rename it into place."""
         if (self._data_dir / "PG_VERSION").exists():
             return
@@ -115,25 +115,32 @@ class EmbeddedPostgres:
         fresh.mkdir(mode=0o700)
         write_private(password_file, self._password)
         try:
-            if self._user is not None:
+            if user is not None:
                 for path in (fresh, password_file):
-                    os.chown(path, self._user.uid, self._user.gid)
-            await self._initdb(fresh, password_file)
+                    os.chown(path, user.uid, user.gid)
+            await self._initdb(programs, user, fresh, password_file)
         finally:
             password_file.unlink()
-        record_programs(self.root, self._programs)
+        record_programs(self.root, programs)
         fresh.rename(self._data_dir)
 
-    async def _initdb(self, folder: Path, password_file: Path) -> None:
-        command = [str(self._programs / "initdb"), f"--pgdata={folder}", f"--username={_USER}"]
+    async def _initdb(
+        self, programs: Path, user: UnprivilegedUser | None, folder: Path, password_file: Path
+    ) -> None:
+        command = [str(programs / "initdb"), f"--pgdata={folder}", f"--username={_USER}"]
         command += ["--auth=scram-sha-256", f"--pwfile={password_file}"]
         command += ["--encoding=UTF8", "--locale=C", "--no-instructions"]
         command += [] if self._fsync else ["--no-sync"]
         ended = await run_program(
-            launcher_argv(command, self._user), timeout_s=_INITDB_TIMEOUT_S, cwd=self.root
+            launcher_argv(command, user), timeout_s=_INITDB_TIMEOUT_S, cwd=self.root
         )
         if ended.exit_code != 0:
-            raise UnavailableError(f"initdb failed: {ended.tail}")
+            hint = (
+                ""
+                if programs == _BINARIES
+                else f" (without {programs} on PATH, the wheel's is used)"
+            )
+            raise UnavailableError(f"initdb failed{hint}: {ended.tail}")
 
     async def _ready(self) -> bool:
         if not await postgres_ready(self.dsn_of("postgres")):

@@ -42,10 +42,10 @@ def preferred_programs(root: Path) -> Path:
     if programs := programs_of_data(root):
         return programs
     for programs in _on_path():
-        version = _major_version(programs)
-        if version is not None and version >= OLDEST_SUPPORTED:
+        server, initdb = _major_version(programs / "postgres"), _major_version(programs / "initdb")
+        if server is not None and server == initdb and server >= OLDEST_SUPPORTED:
             return programs
-        logger.info("postgres_on_path_not_used", programs=str(programs), version=version)
+        logger.info("postgres_on_path_not_used", folder=str(programs), server=server, initdb=initdb)
     return wheel_programs()
 
 
@@ -53,17 +53,22 @@ def programs_of_data(root: Path) -> Path | None:
     """The programs that created the data under `root`, or others of their version; None if there is no data.
 
     Raises:
-        InvalidConfigurationError: that version is not installed.
+        InvalidConfigurationError: that version is not installed, or the data names none.
     """
     data_dir, record = root / "postgres", root / _RECORD
     try:
         needed = (data_dir / "PG_VERSION").read_text(errors="replace").strip()
     except FileNotFoundError:
         return None
+    if not needed.isdecimal():
+        raise InvalidConfigurationError(
+            f"{data_dir / 'PG_VERSION'} is damaged; write the major version of the PostgreSQL"
+            " that created the folder into it"
+        )
     wheel = wheel_programs()
     creator = Path(record.read_text("utf-8", "replace").strip()) if record.exists() else wheel
     for programs in chain([creator], _on_path(), [wheel]):
-        if str(_major_version(programs)) == needed:
+        if _major_version(programs / "postgres") == int(needed):
             return programs
     raise InvalidConfigurationError(
         f"{data_dir} needs PostgreSQL {needed}, which is not on PATH; install that version and"
@@ -89,11 +94,11 @@ def _on_path() -> Iterator[Path]:
                     break
 
 
-def _major_version(programs: Path) -> int | None:
-    """None if the server is missing or does not run."""
+def _major_version(program: Path) -> int | None:
+    """None if the program is missing or does not run."""
     try:
         ended = subprocess.run(
-            [programs.absolute() / "postgres", "--version"],
+            [program.absolute(), "--version"],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=_VERSION_TIMEOUT_S,
