@@ -105,7 +105,8 @@ async def test_a_lookup_reads_one_row_of_one_index_range(
     assert "Seq Scan on remote_log_segment" not in plan
     reads = [line for line in plan.splitlines() if "Scan" in line and "Function" not in line]
     assert len(reads) <= 3, plan
-    assert all(f"rows=1.00 loops={together})" in line for line in reads), plan
+    # PostgreSQL 18 prints fractions of rows.
+    assert all(f"rows=1 loops={together})" in line.replace(".00", "") for line in reads), plan
 
 
 async def many_segments(database: Database, partition: TopicIdPartition, count: int) -> None:
