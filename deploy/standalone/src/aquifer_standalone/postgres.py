@@ -138,7 +138,7 @@ class EmbeddedPostgres:
             hint = (
                 ""
                 if programs == _BINARIES
-                else f" (without {programs} on PATH, the wheel's is used)"
+                else f" in {programs}; repair that PostgreSQL or take it off PATH"
             )
             raise UnavailableError(f"initdb failed{hint}: {ended.tail}")
 
