@@ -1,4 +1,4 @@
-"""Databases as operators get them: without a superuser, in other encodings, on older servers."""
+"""Databases as operators get them: without a superuser, in other encodings and collations, on older servers."""
 
 import re
 from contextlib import contextmanager
@@ -6,6 +6,8 @@ from uuid import uuid4
 
 import psycopg
 import pytest
+from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.server import (
@@ -15,8 +17,15 @@ from aquifer_metadata.adapters.postgres.engine.server import (
 )
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.app import running_server
+from aquifer_rpc import group_pages
+from aquifer_rpc.channel import connect
+from aquifer_standalone.ports import hold_port
+from aquifer_standalone.postgres import EmbeddedPostgres
+from fixtures.broker.cluster_steps import coordinated_by, create, register
 from fixtures.deployment.members import ROOT
 from fixtures.metadata.metadata_service import metadata_settings
+from fixtures.metadata.postgres import debian_programs
+from fixtures.supervised import running
 from psycopg.conninfo import make_conninfo
 from sqlalchemy import Text, literal, select
 from sqlalchemy.dialects.postgresql import JSONB
@@ -94,3 +103,31 @@ def test_older_servers_are_warned_of_or_refused():
     assert unsupported.warnings() == ["PostgreSQL 13 is not supported; upgrade it to 15 or newer"]
     with pytest.raises(InvalidConfigurationError, match="PostgreSQL 12 is too old"):
         Server(version=12, encoding="UTF8").check()
+
+
+@pytest.fixture
+def english_dsn(tmp_path):
+    """Providers sort by a language's rules. The wheel's server has no ICU, so this is Debian's."""
+    server = EmbeddedPostgres(tmp_path, hold_port(), fsync=False, programs=debian_programs())
+    with running(server.spec(), tmp_path):
+        collation = "LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
+        run(server.dsn, f"CREATE DATABASE english {collation} TEMPLATE template0")
+        yield server.dsn_of("english")
+
+
+async def test_pages_are_complete_in_the_collation_of_a_language(english_dsn, monkeypatch):
+    monkeypatch.setattr(group_pages, "PAGE_SIZE", 2)
+    in_english = ["_c", "a-z", "a1", "B", "c", "Z"]
+    offsets = [GroupOffset(topic=name, partition=0, offset=1) for name in in_english]
+    async with (
+        running_server(metadata_settings(english_dsn)) as server,
+        connect(f"127.0.0.1:{server.port}") as channel,
+    ):
+        metadata = GrpcClusterMetadata(channel)
+        coordination = coordinated_by(1, await register(metadata, 1))
+        for name in sorted(in_english):
+            await create(metadata, (1,), name=name)
+        for name in sorted(in_english):
+            await metadata.commit_offsets(name, offsets, coordination)
+        assert list(await metadata.list_groups()) == in_english
+        assert await metadata.fetch_offsets("B", None) == offsets
