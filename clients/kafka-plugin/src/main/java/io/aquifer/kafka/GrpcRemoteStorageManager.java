@@ -41,8 +41,8 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
 
     private record Parts(StorageClient client, Telemetry telemetry, Optional<PreviousManager> previous, SegmentOwners owners) {
         /** The previous manager, if there is one and the segment is not Aquifer's. */
-        Optional<PreviousManager> previousFor(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
-            return previous.isEmpty() || owners.isOurs(operation, metadata) ? Optional.empty() : previous;
+        Optional<PreviousManager> previousFor(Operation operation, RemoteLogSegmentMetadata metadata, boolean isForRead) throws RpcException {
+            return previous.isEmpty() || owners.isOurs(operation, metadata, isForRead) ? Optional.empty() : previous;
         }
     }
 
@@ -111,7 +111,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
             operation.reading(indexType.name());
             long startNanos = System.nanoTime();
             try {
-                Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+                Optional<PreviousManager> previous = ready.previousFor(operation, metadata, true);
                 return previous.isPresent()
                         ? previous.get().fetchIndex(metadata, indexType)
                         : InterruptGrace.finished(new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType)));
@@ -130,7 +130,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         Parts ready = ready();
         try (Operation operation = begin(ready, "delete", metadata)) {
             try {
-                Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+                Optional<PreviousManager> previous = ready.previousFor(operation, metadata, false);
                 // A segment without a manifest may also be a failed copy of ours. The service deletes only its own objects.
                 ready.client().delete(operation, metadata);
                 if (previous.isPresent()) {
@@ -159,7 +159,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         Operation operation = begin(ready, "fetch", metadata);
         long startNanos = System.nanoTime();
         try {
-            Optional<PreviousManager> previous = ready.previousFor(operation, metadata);
+            Optional<PreviousManager> previous = ready.previousFor(operation, metadata, true);
             if (previous.isEmpty()) {
                 return InterruptGrace.finished(failures.wrap(startNanos, ready.client().fetch(operation, metadata, start, endInclusive)));
             }

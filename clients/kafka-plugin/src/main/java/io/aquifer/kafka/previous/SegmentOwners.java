@@ -27,11 +27,11 @@ public final class SegmentOwners {
     }
 
     /** Whether Aquifer wrote the segment. */
-    public boolean isOurs(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+    public boolean isOurs(Operation operation, RemoteLogSegmentMetadata metadata, boolean isForRead) throws RpcException {
         Uuid id = metadata.remoteLogSegmentId().id();
         Boolean isOurs = known.getIfPresent(id);
         if (isOurs == null) {
-            isOurs = client.hasManifest(operation, metadata);
+            isOurs = client.hasManifest(operation, metadata, isForRead);
             known.put(id, isOurs);
         }
         return isOurs;

@@ -16,6 +16,7 @@ import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 
@@ -53,6 +54,22 @@ public final class Caller {
     public <Q, A> A unary(Operation operation, String affinity, MethodDescriptor<Q, A> method, Q request) throws RpcException {
         Attempt<A> attempt = (channel, options) -> ClientCalls.blockingUnaryCall(channel, method, options, request);
         return call(operation, affinity, deadline, attempt);
+    }
+
+    /** Like {@link #unary}, for a call that a read waits for: an interrupt starts its {@link InterruptGrace}. */
+    public <Q, A> A unaryForRead(Operation operation, String affinity, MethodDescriptor<Q, A> method, Q request) throws RpcException {
+        return call(operation, affinity, deadline, (channel, options) -> {
+            Future<A> answer = ClientCalls.futureUnaryCall(channel.newCall(method, options), request);
+            try {
+                return InterruptGrace.<A, ExecutionException>await(deadline.toNanos(), nanos -> answer.get(nanos, TimeUnit.NANOSECONDS));
+            } catch (ExecutionException error) {
+                throw RpcException.of(error.getCause());
+            } catch (TimeoutException error) {
+                throw RpcException.outOfTime(error);
+            } finally {
+                answer.cancel(true);
+            }
+        });
     }
 
     /**

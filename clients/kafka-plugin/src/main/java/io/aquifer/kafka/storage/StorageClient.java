@@ -126,11 +126,15 @@ public final class StorageClient implements AutoCloseable {
         }
     }
 
-    /** Whether the store has the segment with a manifest, intact or corrupt. */
-    public boolean hasManifest(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+    /** Whether the store has the segment with a manifest, intact or corrupt; for a read, see {@link Caller#unaryForRead}. */
+    public boolean hasManifest(Operation operation, RemoteLogSegmentMetadata metadata, boolean isForRead) throws RpcException {
         DescribeSegmentRequest request = DescribeSegmentRequest.newBuilder().setMetadata(Segments.toProto(metadata)).build();
         try {
-            caller.unary(operation, affinity(metadata), RemoteStorageServiceGrpc.getDescribeSegmentMethod(), request);
+            if (isForRead) {
+                caller.unaryForRead(operation, affinity(metadata), RemoteStorageServiceGrpc.getDescribeSegmentMethod(), request);
+            } else {
+                caller.unary(operation, affinity(metadata), RemoteStorageServiceGrpc.getDescribeSegmentMethod(), request);
+            }
             return true;
         } catch (RpcException error) {
             if (error.isNotFound() || error.code() == Code.DATA_LOSS) {

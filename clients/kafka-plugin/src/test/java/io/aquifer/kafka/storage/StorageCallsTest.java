@@ -203,6 +203,16 @@ class StorageCallsTest {
     }
 
     @Test
+    void anInterruptedReadStillLearnsWhoWroteTheSegment() throws Exception {
+        configure(Map.of(
+                "aquifer.storage.endpoints", service.address(),
+                "aquifer.previous.class.name", GrpcRemoteStorageManager.class.getName(),
+                "aquifer.previous.config.aquifer.storage.endpoints", "127.0.0.1:1"));
+        anInterruptedReadFinishesAndClearsTheFlag();
+        assertEquals(List.of("describe"), service.calls);
+    }
+
+    @Test
     void anInterruptEndsAFetchFromASilentService() throws Exception {
         assertInterruptible(() -> manager.fetchLogSegment(segment.metadata(), 0));
     }

@@ -5,6 +5,8 @@ import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataReque
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.DeleteLogSegmentDataRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.DeleteLogSegmentDataResponse;
+import aquifer.storage.v1.RemoteStorageServiceOuterClass.DescribeSegmentRequest;
+import aquifer.storage.v1.RemoteStorageServiceOuterClass.DescribeSegmentResponse;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchLogSegmentRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchLogSegmentResponse;
 import com.google.protobuf.Any;
@@ -56,7 +58,7 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     public final CountDownLatch arrived = new CountDownLatch(1);
     /** Headers of all calls. */
     public final List<Metadata> headers = new CopyOnWriteArrayList<>();
-    /** Number of deletions and copies that arrived. */
+    /** Number of deletions, copies and descriptions that arrived. */
     public final List<String> calls = new CopyOnWriteArrayList<>();
     /** Names in the certificates of callers, of all calls; none on plaintext. */
     public final List<String> peers = new CopyOnWriteArrayList<>();
@@ -114,6 +116,13 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
             status.addDetails(Any.pack(RetryInfo.newBuilder().setRetryDelay(delay).build()));
         }
         return StatusProto.toStatusRuntimeException(status.build());
+    }
+
+    @Override
+    public void describeSegment(DescribeSegmentRequest request, StreamObserver<DescribeSegmentResponse> observer) {
+        calls.add("describe");
+        observer.onNext(DescribeSegmentResponse.getDefaultInstance());
+        observer.onCompleted();
     }
 
     @Override
