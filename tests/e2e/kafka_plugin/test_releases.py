@@ -14,8 +14,10 @@ from fixtures.apache_kafka.cluster import (
     kafka_stack_settings,
     kafka_topics_of,
 )
+from fixtures.apache_kafka.replicas import broker_configs
 from fixtures.clients.kafka_traffic import assert_same, consume, records_of
 from fixtures.supervised import running, skip_unless_ci
+from kio.schema.errors import ErrorCode
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
@@ -34,8 +36,10 @@ def test_an_older_release_tiers_and_reads_back(
     settings = stack.on_these_services(settings)
     cluster = KafkaCluster(settings, tmp_path)
     [spec] = cluster.specs()
-    with running(spec, tmp_path):
+    with running(spec, tmp_path) as supervisor:
         asyncio.run(_tier_and_read(GuestCluster(kafka_suite, cluster)))
+        log = supervisor.child(spec.name).log_file.read_text(errors="replace")
+    assert "Error occurred while reading the remote data" not in log
 
 
 async def _tier_and_read(suite: KafkaSuite) -> None:
@@ -44,7 +48,12 @@ async def _tier_and_read(suite: KafkaSuite) -> None:
         acked = await topic.produce(records_of(7))
         offsets = await topic.until_cold()
         assert offsets.local_start == 6
-        found = await asyncio.to_thread(consume, suite.bootstrap, topic.name, 7)
+        # The first read outlasts its fetch, so these releases interrupt it inside the plugin.
+        with suite.paused("storage"):
+            assert await topic.fetch(0) == (ErrorCode.none, 0)
+        # On a busy machine a later interrupt could hit Kafka's own file I/O.
+        async with broker_configs(topic, 1, {"remote.fetch.max.wait.ms": "60000"}):
+            found = await asyncio.to_thread(consume, suite.bootstrap, topic.name, 7)
         assert_same(found, acked)
         await topic.alter(retention_bytes="1")
         await topic.until_offsets(log_start=6)
