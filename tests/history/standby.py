@@ -70,7 +70,8 @@ async def streaming_standby(cluster):
     shutil.copy(cluster.postgres.root / "postgres.password", root)
     try:
         with hold_port() as port:
-            server = EmbeddedPostgres(root, port, fsync=False, name="standby")
+            programs = Path(cluster.postgres.spec().argv[0]).parent
+            server = EmbeddedPostgres(root, port, fsync=False, name="standby", programs=programs)
             await _base_backup(cluster, server)
             async with ChildProcess(server.spec(), log_dir=cluster.logs) as process:
                 standby = Standby(cluster, server, process)
