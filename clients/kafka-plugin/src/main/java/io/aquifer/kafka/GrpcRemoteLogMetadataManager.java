@@ -44,7 +44,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     }
 
     /**
-     * Reads the properties below {@code rlmm.config.}; nothing is connected yet, so the services may start later than the broker.
+     * Reads the properties below {@code rlmm.config.}; connects in the background, so the services may start later than the broker.
      *
      * @throws ConfigException if a property is missing or invalid.
      */

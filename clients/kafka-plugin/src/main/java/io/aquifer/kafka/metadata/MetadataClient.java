@@ -8,6 +8,7 @@ import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.rpc.Caller;
+import io.aquifer.kafka.rpc.Endpoint;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
@@ -46,7 +47,7 @@ public final class MetadataClient implements AutoCloseable {
     private final MetadataWrites writes;
     private final long readyWaitNanos;
 
-    /** A client; nothing is connected before the first partition is assigned. */
+    /** A client that starts connecting, so that the first partitions are loaded before their first reads. */
     public MetadataClient(Settings settings, Telemetry telemetry) {
         this.telemetry = telemetry;
         endpoints = Endpoints.open(settings);
@@ -60,6 +61,7 @@ public final class MetadataClient implements AutoCloseable {
         telemetry.gauge("Partitions", "metadata.partitions", views::count);
         telemetry.gauge("PartitionsReady", "metadata.partitions.ready", views::readyCount);
         telemetry.gauge("Segments", "metadata.segments", views::segmentCount);
+        endpoints.all().forEach(Endpoint::connect);
     }
 
     /** Begins to watch partitions; returns at once. */

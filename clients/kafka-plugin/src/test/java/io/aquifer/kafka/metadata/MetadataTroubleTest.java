@@ -9,6 +9,9 @@ import io.aquifer.kafka.support.BuiltSegment;
 import io.aquifer.kafka.support.Eventually;
 import io.aquifer.kafka.support.ScriptedMetadata;
 import java.lang.management.ManagementFactory;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
@@ -41,6 +44,18 @@ class MetadataTroubleTest {
             assertThrows(ReplicaNotAvailableException.class, () -> manager.remoteLogSegmentMetadata(partition, 0, 0));
             assertThrows(ReplicaNotAvailableException.class, () -> manager.highestOffsetForEpoch(partition, 0));
             assertThrows(ReplicaNotAvailableException.class, () -> manager.listRemoteLogSegments(partition));
+        }
+    }
+
+    @Test
+    void theConnectionIsMadeBeforeAPartitionIsAssigned() throws Exception {
+        try (ServerSocket listener = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"));
+                GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
+            listener.setSoTimeout(60_000);
+            manager.configure(Map.of("aquifer.metadata.endpoints", "127.0.0.1:" + listener.getLocalPort()));
+            try (Socket connection = listener.accept()) {
+                assertTrue(connection.isConnected());
+            }
         }
     }
 
