@@ -97,7 +97,7 @@ bench: setup ## Run the benchmarks; print a table and write build/bench.json
 	$(RUN_WITH_STORES) PYTHONPATH=tests $(BIN)/python -m bench $(ARGS)
 
 ##@ Run
-# Also finds the stores that .ci/install-programs installs.
+# Also finds the stores that the scripts in .ci install.
 RUN_WITH_STORES := PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/tools/bin:$(CURDIR)/build/emulators/bin"
 demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines, STORE=minio|azurite|fake-gcs)
 	$(RUN_WITH_STORES) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
