@@ -15,13 +15,14 @@ from fixtures.storage.key_rings import private_pem, rsa_key
 
 OK = (200, {}, b"data")
 JSON = {"Content-Type": "application/json"}
+TOKEN = (200, JSON, b'{"access_token": "granted", "expires_in": 3600}')
 
 
 class Handler(BaseHTTPRequestHandler):
     """Gives the server's answers in turn, and then the last one for ever. Each ends its connection."""
 
     def answer(self):
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.bodies.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
         self.server.requests.append((self.path, self.headers))
         answers = self.server.answers
         status, headers, body = answers.pop(0) if len(answers) > 1 else answers[0]
@@ -43,7 +44,7 @@ def scripted(*answers, tls=None):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         if tls is not None:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
-        server.answers, server.requests = list(answers), []
+        server.answers, server.requests, server.bodies = list(answers), [], []
         server.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
@@ -125,27 +126,94 @@ async def test_google_must_confirm_the_checksum():
                 await store.put("a", b"data")
 
 
-async def test_a_service_account_gets_a_token_and_sends_it(tmp_path, monkeypatch, tls_authority):
+def service_account(token_url, _token_file):
+    return {
+        "type": "service_account",
+        "project_id": "project",
+        "client_email": "aquifer@example.com",
+        "private_key": private_pem(rsa_key("a")).decode(),
+        "token_uri": token_url,
+    }
+
+
+def federation(token_url, token_file):
+    return {
+        "type": "external_account",
+        "audience": "aquifer",
+        "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+        "token_url": token_url,
+        "credential_source": {"file": str(token_file)},
+    }
+
+
+@pytest.fixture
+def token_file(tmp_path, monkeypatch):
+    """The token that Kubernetes projects into a pod."""
     monkeypatch.setenv("no_proxy", "*")
-    token = (200, JSON, b'{"access_token": "granted", "expires_in": 3600}')
-    with scripted(token) as tokens, scripted(OK, tls=tls_authority.server) as server:
-        key = {
-            "type": "service_account",
-            "client_email": "aquifer@example.com",
-            "private_key": private_pem(rsa_key("a")).decode(),
-            "token_uri": tokens.url,
-        }
-        (file := tmp_path / "key.json").write_text(json.dumps(key))
+    (file := tmp_path / "token").write_text("projected")
+    return file
+
+
+@pytest.mark.parametrize(
+    ("content", "is_default"),
+    [(service_account, False), (service_account, True), (federation, False)],
+)
+async def test_google_gets_a_token_and_sends_it(
+    monkeypatch, tls_authority, token_file, content, is_default
+):
+    """The default credentials take the variable's file before they look anywhere else."""
+    with scripted(TOKEN) as tokens, scripted(OK, tls=tls_authority.server) as server:
+        file = token_file.with_name("key.json")
+        file.write_text(json.dumps(content(tokens.url, token_file)))
+        if is_default:
+            monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(file))
         options = GcsOptions(
             endpoint=server.url,
             bucket="kafka",
-            credentials_file=file,
+            credentials_file=None if is_default else file,
             ca_file=tls_authority.ca_file,
         )
         async with cloud_store(options) as store:
             assert await store.get("a") == await store.get("b") == b"data"
     assert len(tokens.requests) == 1
     assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
+
+
+@contextmanager
+def workload_identity(monkeypatch, tls_authority, token_file, *token_answers):
+    """AKS's variables. The first one leaves out the other sources, such as the metadata address."""
+    tls = tls_authority.server
+    with scripted(*token_answers, tls=tls) as tokens, scripted(OK, tls=tls) as server:
+        for name, value in {
+            "AZURE_TOKEN_CREDENTIALS": "WorkloadIdentityCredential",
+            "AZURE_AUTHORITY_HOST": tokens.url,
+            "AZURE_TENANT_ID": "tenant",
+            "AZURE_CLIENT_ID": "client",
+            "AZURE_FEDERATED_TOKEN_FILE": token_file,
+            "REQUESTS_CA_BUNDLE": tls_authority.ca_file,
+        }.items():
+            monkeypatch.setenv(name, str(value))
+        options = replace(azure(server.url), sas_token=None, ca_file=tls_authority.ca_file)
+        yield options, tokens, server
+
+
+async def test_azure_exchanges_the_pods_token_and_sends_it(monkeypatch, tls_authority, token_file):
+    identity = workload_identity(monkeypatch, tls_authority, token_file, TOKEN)
+    with identity as (options, tokens, server):
+        async with cloud_store(options) as store:
+            assert await store.get("a") == await store.get("b") == b"data"
+    assert [b"client_assertion=projected" in body for body in tokens.bodies] == [True]
+    assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
+
+
+async def test_azure_reports_a_rejected_identity(monkeypatch, tls_authority, token_file):
+    rejection = (400, JSON, b'{"error": "invalid_client", "error_description": "AADSTS70021"}')
+    identity = workload_identity(monkeypatch, tls_authority, token_file, rejection)
+    with identity as (options, _, server):
+        async with cloud_store(options) as store:
+            with pytest.raises(RefusedByStoreError, match=r"credentials.*AADSTS70021"):
+                await store.get("a")
+    assert not server.requests
 
 
 @both
