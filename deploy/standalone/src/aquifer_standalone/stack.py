@@ -170,6 +170,12 @@ class Stack:
         assert self._s3 is not None, "the stack uses an existing store or an emulator"
         return self._s3
 
+    @property
+    def emulator(self) -> Emulator:
+        """The cloud's emulator that this stack runs."""
+        assert self._emulator is not None, "the stack uses an S3 server or an existing store"
+        return self._emulator
+
     def runs(self, name: str) -> bool:
         """Whether this stack starts the part; `address` lists the names."""
         return bool(self._ports[name])
