@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import statistics
 import sys
 import tempfile
 import time
@@ -11,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import builders
+import psutil
 from aquifer_client import GrpcRemoteStorageManager
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_standalone.emulators import Azurite, FakeGcsServer
@@ -19,8 +21,8 @@ from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from azure.storage.blob import BlobClient
-from bench.rounds import round_count, round_ratios, with_range
-from bench.storage import SEGMENT_BYTES, offsets_after, random_log, read_segment
+from bench.rounds import round_count, round_ratios
+from bench.storage import GIB, SEGMENT_BYTES, offsets_after, random_log, read_segment
 from google.auth.credentials import AnonymousCredentials
 from google.auth.transport.requests import AuthorizedSession
 from google.cloud.storage import Client
@@ -70,30 +72,38 @@ async def _measure(name, kind, library):
         (file := folder / "segment.log").write_bytes(log)
         emulator = kind(folder, bucket="aquifer")
         transfers = library(emulator.options(emulator.bucket))
-        async with _storage(emulator, folder) as client:
-            rounds = [await _round(client, log, file, *transfers) for _ in range(round_count())]
+        async with _storage(emulator, folder) as (client, processes):
+            rounds = [
+                await _round(client, processes, log, file, transfers) for _ in range(round_count())
+            ]
     figures = round_ratios(rounds, _RATIOS)
     for figure in rounds[0]:
-        figures |= with_range(figure, [each[figure] for each in rounds])
+        figures[figure] = statistics.median(each[figure] for each in rounds)
     return {f"{name}_{figure}": value for figure, value in figures.items()}
 
 
-async def _round(client, log, file, upload, download):
-    speeds, segment, offset_at = {}, builders.segment(log, start_offset=0), offsets_after(log)
+async def _round(client, processes, log, file, transfers):
+    upload, download = transfers
+    figures, segment, offset_at = {}, builders.segment(log, start_offset=0), offsets_after(log)
 
-    async def timed(figure, work):
-        started = time.perf_counter()
+    def cpu_s():
+        return {name: sum(each.cpu_times()[:2]) for name, each in processes.items()}
+
+    async def timed(what, work):
+        before, started = cpu_s(), time.perf_counter()
         result = await work
-        speeds[figure] = len(log) / 1e6 / (time.perf_counter() - started)
+        figures[f"{what}_mb_s"] = len(log) / 1e6 / (time.perf_counter() - started)
+        for name, after in cpu_s().items():
+            figures[f"{what}_{name}_cpu_s_per_gib"] = (after - before[name]) * GIB / len(log)
         return result
 
-    await timed("library_upload_mb_s", asyncio.to_thread(_with_file, file, "rb", upload))
-    copied = await timed("copy_mb_s", client.copy_log_segment_data(segment.metadata, segment.data))
+    await timed("library_upload", asyncio.to_thread(_with_file, file, "rb", upload))
+    copied = await timed("copy", client.copy_log_segment_data(segment.metadata, segment.data))
     metadata = replace(segment.metadata, custom_metadata=copied.custom_metadata)
-    await timed("library_download_mb_s", asyncio.to_thread(_with_file, os.devnull, "wb", download))
-    await timed("read_cold_mb_s", read_segment(client, metadata, offset_at))
+    await timed("library_download", asyncio.to_thread(_with_file, os.devnull, "wb", download))
+    await timed("read_cold", read_segment(client, metadata, offset_at))
     await client.delete_log_segment_data(metadata)
-    return speeds
+    return figures
 
 
 def _with_file(path, mode, transfer):
@@ -114,11 +124,12 @@ async def _storage(emulator, folder):
         depends_on=("emulator",),
         ports=(port,),
     )
-    async with Supervisor([emulator.spec(), spec], data_dir=folder):
+    async with Supervisor([emulator.spec(), spec], data_dir=folder) as supervisor:
+        processes = {each.name: psutil.Process(each.pid) for each in supervisor.status()}
         client = GrpcRemoteStorageManager()
         await client.configure({"endpoints": address})
         try:
-            yield client
+            yield client, {"caller": psutil.Process(), **processes}
         finally:
             await client.close()
 
