@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
+from aquifer_storage.adapters.cloud.uploads import CloudUpload
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from fixtures.storage.emulators import cloud_store
 from fixtures.storage.key_rings import private_pem, rsa_key
@@ -124,6 +125,14 @@ async def test_google_must_confirm_the_checksum():
         async with cloud_store(replace(gcs(server.url), retry_timeout_s=0.01)) as store:
             with pytest.raises(RemoteStorageUnavailableError, match="CRC-32C"):
                 await store.put("a", b"data")
+
+
+async def test_google_must_confirm_the_checksum_of_a_part():
+    with scripted((200, JSON, b'{"crc32c": "AAAAAA=="}')) as server:
+        async with cloud_store(replace(gcs(server.url), retry_timeout_s=0.01)) as store:
+            with pytest.raises(RemoteStorageUnavailableError, match="CRC-32C"):
+                await CloudUpload(store, "a", "parts/").put_part(1, b"data")
+    assert server.bodies[0] == b"data"
 
 
 def service_account(token_url, _token_file):

@@ -94,11 +94,23 @@ class GcsClient(CloudClient):
             checksum=None,
             **self._once,
         )
-        if summed is None and blob.crc32c != checksum:
-            raise unavailable(f"the store has {key} with CRC-32C {blob.crc32c}, not {checksum}")
+        if summed is None:
+            _confirm(key, blob.crc32c, checksum)
 
     def put_part(self, key: str, part_key: str, data: Buffer) -> None:
-        self.write(part_key, data)
+        """One request. The library would copy the part, and open a session for it first."""
+        checksum = _crc32c(data)
+        response = self._session.post(
+            f"{self._endpoint}/upload/storage/v1{self._bucket.path}/o",
+            params={"uploadType": "media", "name": part_key},
+            data=memoryview(data),
+            headers={"Content-Type": CONTENT_TYPE, "X-Goog-Hash": f"crc32c={checksum}"},
+            allow_redirects=False,
+            timeout=self._timeout,
+        )
+        if response.status_code != 200:
+            raise AnswerError(response.status_code, "", response.text)
+        _confirm(part_key, response.json().get("crc32c"), checksum)
 
     def join(self, key: str, part_keys: Sequence[str]) -> None:
         # Google obeys the condition below, but fake-gcs-server does not.
@@ -227,6 +239,11 @@ def _file_credentials(path: Path) -> Any:
     raise InvalidConfigurationError(
         f"{path} {problem}; correct AQUIFER_STORAGE_GCS__CREDENTIALS_FILE, or remove it"
     )
+
+
+def _confirm(key: str, stored: str | None, sent: str) -> None:
+    if stored != sent:
+        raise unavailable(f"the store has {key} with CRC-32C {stored}, not {sent}")
 
 
 def _crc32c(data: Buffer) -> str:
