@@ -98,6 +98,8 @@ async def _serve(config: BrokerConfig) -> None:
         # A broker that still waits for its view has nothing to drain.
         if not serving and not asked:
             starting.cancel()
+        if asked:
+            node.hurry.set()
         asked = True
         node.stopping.set()
 

@@ -16,6 +16,7 @@ from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.quotas.cache import QuotaCache
 from aquifer_broker.quotas.rate import QuotaWindows
+from aquifer_broker.replication.departure import Departure, DepartureSettings
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
@@ -26,10 +27,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Components:
-    """What the listeners and the registration need."""
+    """What the listeners, the registration and the shutdown need."""
 
     services: BrokerServices
     peer_requests: PeerDispatcher
+    departure: Departure
     metadata_topic: "MetadataTopicKeeper | None"
     broker_log_address: str
 
@@ -65,7 +67,14 @@ async def start_components(
         bootstrap=remote.tiering.bootstrap if remote else None,
     )
     dynamic.follow(lambda now: replication.reconfigure(now.read(ReplicationSettings)))
+    departure = Departure(
+        base.config.read(DepartureSettings),
+        view=base.view,
+        partitions=base.partitions,
+        peer=peers.peer,
+    )
     peer_requests = PeerDispatcher(identity)
+    peer_requests.register(RequestKind.DESCRIBE_INTENT, departure.describe_intent)
     peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
     peer_requests.register(RequestKind.WRITE_MARKERS, transactions.markers.receive)
     await enter(peers)
@@ -106,6 +115,7 @@ async def start_components(
     return Components(
         services=services,
         peer_requests=peer_requests,
+        departure=departure,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=remote.tiering.broker_log_address if remote else "",
     )

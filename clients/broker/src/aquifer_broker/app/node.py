@@ -53,6 +53,7 @@ from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.replication.departure import DEPARTURE_FEATURE
 from aquifer_broker.security.components import Security
 
 logger = structlog.get_logger(__name__)
@@ -68,8 +69,8 @@ class BrokerNode:
     `failed_scratch` when a stateless broker has lost a log dir. Entering gives a stateless broker's
     `config` its id and log dirs.
 
-    Shutdown order: unregister (which moves leadership), drain connections, close logs, close the
-    metadata link.
+    Shutdown order: wait until the ISRs can spare it (unless `hurry` is set), unregister (which moves
+    leadership), drain connections, close logs, close the metadata link.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class BrokerNode:
         self.view = ClusterView(self._incarnation)
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
+        self.hurry = asyncio.Event()
         self.superseded = False
         self.database_replaced = False
         self.failed_scratch: Path | None = None
@@ -194,6 +196,7 @@ class BrokerNode:
         await self._await_registration(lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
+        starting.push_async_callback(components.departure.wait, self.hurry)
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
@@ -263,6 +266,7 @@ class BrokerNode:
         if self._start_up is not None and not self.database_replaced:
             self._start_up.reschedule(0)  # it would wait for the metadata service forever
         self.database_replaced = True
+        self.hurry.set()
         self.stopping.set()
 
     def _stop_on_failure_of(self, logs: LogManager) -> None:
@@ -277,6 +281,7 @@ class BrokerNode:
 
     def _superseded(self) -> None:
         self.superseded = True
+        self.hurry.set()
         self.stopping.set()
 
     async def _await_registration(self, lease: BrokerLease, components: Components) -> None:
@@ -332,6 +337,7 @@ class BrokerNode:
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
                 THROTTLE_FEATURE,
+                DEPARTURE_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),

@@ -67,6 +67,13 @@ REPLICATION_DEFINITIONS: Final = (
         validator=at_least(1),
     ),
     define(
+        "aquifer.shutdown.isr.wait.ms",
+        _L,
+        0,
+        "Longest time that a broker keeps serving after SIGTERM while its leaving would take a partition below `min.insync.replicas`. Add it to the time after which your supervisor kills the process.",
+        validator=at_least(0),
+    ),
+    define(
         "replica.selector.class",
         _S,
         None,

@@ -17,6 +17,7 @@ class RequestKind(IntEnum):
     """The kinds; a number is never reused."""
 
     INTERRUPT_FETCH = FIRST_KIND
+    DESCRIBE_INTENT = FIRST_KIND + 0x01
     COMMIT_BATCHES = FIRST_KIND + 0x10
     COMMIT_RESULTS = FIRST_KIND + 0x11
     WRITE_MARKERS = FIRST_KIND + 0x20

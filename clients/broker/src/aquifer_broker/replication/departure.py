@@ -1,0 +1,159 @@
+"""Delays a shutdown that would take a partition below `min.insync.replicas`.
+
+Readiness cannot prevent that: a rollout stops its first broker whatever the state of the others, and
+a running broker that lags stays ready.
+"""
+
+import asyncio
+import random
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum
+from typing import Annotated, Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.errors import UnavailableError
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.partition import Partition
+
+logger = structlog.get_logger(__name__)
+
+DEPARTURE_FEATURE: Final = "departure"
+"""The broker answers `RequestKind.DESCRIBE_INTENT`."""
+
+_PAUSE_S: Final = 0.5
+_ANSWER_S: Final = 2.0
+_SILENCE_S: Final = 10.0
+"""After this long, registered brokers that do not answer are taken as stopped. Their leases outlive
+them if the metadata service has stopped too."""
+_LOGGED_PARTITIONS: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DepartureSettings:
+    """The broker's settings for its shutdown."""
+
+    node_id: Annotated[int, "node.id"]
+    max_wait_ms: Annotated[int, "aquifer.shutdown.isr.wait.ms"]
+
+
+class Intent(Enum):
+    """What a broker is about to do. The values are the payloads of its answer."""
+
+    RUNNING = b"running"
+    WAITING = b"waiting"
+    LEAVING = b"leaving"
+
+
+class Departure:
+    """Decides when this broker may leave its ISRs.
+
+    A broker shows LEAVING before it asks the others, and counts on none that shows the same. So of
+    two that decide at once, at least one knows of the other.
+    """
+
+    def __init__(
+        self,
+        settings: DepartureSettings,
+        *,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        peer: Callable[[int, str], Peer],
+    ) -> None:
+        self._settings = settings
+        self._view = view
+        self._partitions = partitions
+        self._peer = peer
+        self.intent = Intent.RUNNING
+
+    async def describe_intent(self, _sender: int, _payload: memoryview) -> bytes:
+        """Handles `RequestKind.DESCRIBE_INTENT`."""
+        return self.intent.value
+
+    async def wait(self, hurry: asyncio.Event) -> None:
+        """Returns when the ISRs can spare this broker, no other keeps running, time is up, or `hurry` is set."""
+        self.intent = Intent.LEAVING
+        if not self._settings.max_wait_ms or hurry.is_set() or not self._endangered(staying=()):
+            return
+        last_company_s = time.monotonic()
+        deadline_s = last_company_s + self._settings.max_wait_ms / 1000
+        is_announced = False
+        while True:
+            intents = await self._ask_others()
+            staying = {
+                key for key, each in intents.items() if each in (Intent.RUNNING, Intent.WAITING)
+            }
+            if not (endangered := self._endangered(staying)):
+                return
+            now_s = time.monotonic()
+            if Intent.RUNNING in intents.values():
+                last_company_s = now_s
+            elif None not in intents.values() or now_s - last_company_s >= _SILENCE_S:
+                logger.info("no_other_broker_keeps_running")
+                return
+            if hurry.is_set() or now_s >= deadline_s:
+                logger.warning("stopping_below_min_isr", **self._describe(endangered, staying))
+                return
+            if not is_announced:
+                is_announced = True
+                logger.warning(
+                    "shutdown_waits_for_replicas",
+                    max_wait_ms=self._settings.max_wait_ms,
+                    remedy="bring those brokers back in sync, or repeat the signal to stop now",
+                    **self._describe(endangered, staying),
+                )
+            self.intent = Intent.WAITING
+            # The jitter separates brokers that have each given way to the other.
+            with suppress(TimeoutError):
+                await asyncio.wait_for(hurry.wait(), random.uniform(0, 2 * _PAUSE_S))
+            self.intent = Intent.LEAVING
+
+    def _endangered(self, staying: Collection[int]) -> list[Partition]:
+        """Leaves out partitions without a spare replica, for which no wait would help."""
+        return [
+            each
+            for each in self._partitions.hosted()
+            if self._settings.node_id in each.info.isr
+            and each.info.replication_factor > each.min_isr
+            and sum(member in staying for member in each.info.isr) < each.min_isr
+        ]
+
+    def _describe(self, endangered: list[Partition], staying: Collection[int]) -> dict[str, object]:
+        awaited = {
+            replica
+            for each in endangered
+            for replica in each.info.replicas
+            if replica not in each.info.isr or replica not in staying
+        }
+        return {
+            "partitions": len(endangered),
+            "examples": [str(each.topic_id_partition) for each in endangered[:_LOGGED_PARTITIONS]],
+            "awaited_brokers": sorted(awaited - {self._settings.node_id}),
+        }
+
+    async def _ask_others(self) -> dict[int, Intent | None]:
+        """The intents of the live brokers that can hold replicas; None for one that does not answer."""
+        others = [
+            each
+            for each in self._view.live_brokers()
+            if each.broker_id != self._settings.node_id and not each.is_stateless
+        ]
+        intents = await asyncio.gather(*map(self._ask, others))
+        return {each.broker_id: intent for each, intent in zip(others, intents, strict=True)}
+
+    async def _ask(self, broker: BrokerInfo) -> Intent | None:
+        if DEPARTURE_FEATURE not in broker.features:
+            return Intent.RUNNING
+        peer = self._peer(broker.broker_id, "departure")
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                return Intent(bytes(await peer.call(RequestKind.DESCRIBE_INTENT, b"")))
+        except (UnavailableError, TimeoutError):
+            return None
