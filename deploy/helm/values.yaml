@@ -141,6 +141,7 @@ broker:
   stateless: false
   replicas: 3
   maxUnavailable: 1
+  # The chart adds aquifer.shutdown.isr.wait.ms, which is 8 minutes unless `config` sets it.
   terminationGracePeriodSeconds: 90
   # A broker is ready when it is back in its ISRs. This is time for clients to learn its new address before the next one stops.
   minReadySeconds: 60

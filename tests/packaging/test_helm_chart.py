@@ -14,15 +14,18 @@ from aquifer_storage.settings import StorageSettings
 from fixtures.deployment.helm import (
     DOMAIN,
     certificate_names,
+    config_of,
     helm,
     of_kind,
     pods,
+    pods_of,
     render,
     secret_data,
 )
 from fixtures.deployment.members import ROOT
 
 BROKERS = {"enabled": True}
+ISR_WAIT = "aquifer.shutdown.isr.wait.ms"
 OFF = {"enabled": False}
 ENDPOINT = {"endpoint": "http://minio:9000"}
 
@@ -224,6 +227,18 @@ def test_the_probe_pauses_a_rollout_where_the_controller_does_not(kubernetes, de
     pod = first_pod(manifests, "broker")
     assert pod.container["readinessProbe"].get("initialDelaySeconds") == delay
     assert pod.workload["minReadySeconds"] == 20
+
+
+@pytest.mark.parametrize(
+    ("config", "wait_ms", "grace_s"),
+    [({}, 480_000, 570), ({ISR_WAIT: 86_400_001}, 86_400_001, 86_491), ({ISR_WAIT: 0}, 0, 90)],
+)
+def test_the_grace_period_covers_a_brokers_wait_for_the_isrs(tmp_path, config, wait_ms, grace_s):
+    manifests = render(broker=BROKERS | {"config": config}, statelessBroker={"enabled": True})
+    broker, stateless = (pods_of(manifests, each)[0] for each in ("broker", "stateless"))
+    assert config_of(manifests, broker, tmp_path).values[ISR_WAIT] == wait_ms
+    assert broker.spec["terminationGracePeriodSeconds"] == grace_s
+    assert stateless.spec["terminationGracePeriodSeconds"] == 90
 
 
 def test_pod_options_reach_the_pod():

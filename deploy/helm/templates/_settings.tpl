@@ -228,6 +228,8 @@ This and the following take (list $ COMPONENT), which is `broker` or `stateless`
 {{- if eq (last .) "stateless" -}}
 {{- $_ := set $properties "broker.stateless" true -}}
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
+{{- else -}}
+{{- $_ := set $properties "aquifer.shutdown.isr.wait.ms" 480000 -}}
 {{- end -}}
 {{- range $key, $value := (include "aquifer.values" . | fromJson).config -}}
 {{- $_ := set $properties $key $value -}}

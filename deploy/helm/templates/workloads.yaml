@@ -12,6 +12,11 @@
 {{- $gcsSecret := and (eq $program "storage") ($.Values.gcs).existingSecret }}
 {{- /* Clients find these pods in DNS, and budgets do not wait for minReadySeconds. */}}
 {{- $lingerSeconds := has $program (list "storage" "metadata") | ternary (int $own.minReadySeconds) 0 }}
+{{- $isrWaitSeconds := 0 }}
+{{- if eq $name "broker" }}
+{{- $waitMs := get (include "aquifer.brokerProperties" $component | fromJson).file "aquifer.shutdown.isr.wait.ms" }}
+{{- $isrWaitSeconds = div (add (int64 $waitMs) 999) 1000 }}
+{{- end }}
 {{- $arguments := "" }}
 {{- if $broker }}
 {{- $_ := set $inputs $program (include "aquifer.serverProperties" $component) }}
@@ -28,7 +33,7 @@ spec:
     matchLabels: {{- include "aquifer.selector" $component | nindent 6 }}
   {{- if $stateful }}
   serviceName: {{ include "aquifer.name" $component }}
-  # After a metadata rebuild, brokers wait for each other before they become ready.
+  # OrderedReady would create no pod behind one that cannot start, and after a metadata rebuild brokers wait for each other.
   podManagementPolicy: Parallel
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -52,7 +57,7 @@ spec:
         {{- with $own.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "aquifer.podOptions" $component | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add $own.terminationGracePeriodSeconds $lingerSeconds }}
+      terminationGracePeriodSeconds: {{ add $own.terminationGracePeriodSeconds $lingerSeconds $isrWaitSeconds }}
       {{- if or (eq $program "storage") $readsNode }}
       serviceAccountName: {{ include "aquifer.name" (list $ $program) }}
       {{- end }}
