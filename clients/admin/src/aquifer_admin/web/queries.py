@@ -30,14 +30,13 @@ from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.wal_files import describe_wal
 from aquifer_admin.wal_pins import pin_document, read_leader_pins
-from aquifer_admin.web.readings import WAIT_S, Reading, Readings
+from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 
 T = TypeVar("T")
 
 _HEALTH_DEADLINE_S: Final = 2.0
 _LARGE_CLUSTER: Final = 2_000
-"""Partitions from which a topic's queries may queue behind those of the whole cluster."""
-_LARGE_CLUSTER_WAIT_S: Final = 0.6
+"""Partitions from which a quick query may queue behind slow ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,22 +106,22 @@ class Queries:
     async def services(self) -> Reading[list[Service]]:
         """Apart from `health`, so that an outage shows while that waits for its deadlines."""
         peers = [(role, peer) for role in Role for peer in self._session.replicas(role)]
-        return await self._of_cluster.read(
+        return await self._read_of_cluster(
             "services", lambda: in_parallel(_service(*each) for each in peers)
         )
 
     async def health(self) -> Reading[Health]:
-        return await self._of_cluster.read("health", self._health)
+        return await self._read_of_cluster("health", self._health)
 
     async def brokers(self) -> Reading[Brokers]:
-        return await self._of_cluster.read("brokers", self._brokers)
+        return await self._read_of_cluster("brokers", self._brokers)
 
     async def wal(self) -> Reading[Wal]:
-        return await self._of_cluster.read("wal", self._wal)
+        return await self._read_of_cluster("wal", self._wal)
 
     async def usage(self) -> Reading[Usage]:
         """Shared by all pages, so that on a large cluster none has to wait for its own."""
-        return await self._of_cluster.read("usage", self._usage)
+        return await self._read_of_cluster("usage", self._usage)
 
     async def topics_named(self, name: str) -> Reading[Extents]:
         """For a topic that is newer than `usage`."""
@@ -162,9 +161,15 @@ class Queries:
     def _metadata(self) -> Peer:
         return self._session.peer(Role.METADATA)
 
+    @property
+    def _wait_s(self) -> float:
+        return SLOW_S if self._partitions >= _LARGE_CLUSTER else WAIT_S
+
+    async def _read_of_cluster(self, key: str, query: Callable[[], Awaitable[T]]) -> Reading[T]:
+        return await self._of_cluster.read(key, query, self._wait_s)
+
     async def _read_of_topic(self, key: Hashable, query: Callable[[], Awaitable[T]]) -> Reading[T]:
-        wait_s = _LARGE_CLUSTER_WAIT_S if self._partitions >= _LARGE_CLUSTER else WAIT_S
-        return await self._of_topics.read(key, query, wait_s)
+        return await self._of_topics.read(key, query, self._wait_s)
 
     async def _health(self) -> Health:
         document = (await status(self._session)).document
