@@ -175,6 +175,17 @@ async def test_a_crashed_process_comes_back_and_the_others_stay(
         await eventually(lambda: log.read_text().splitlines() == ["store speaks", "store speaks"])
 
 
+async def test_a_process_that_has_exited_is_never_reported_ready(
+    tmp_path: Path, journal: Journal
+) -> None:
+    async with Supervisor([journal.program("store")], data_dir=tmp_path) as supervisor:
+        store = supervisor.child("store")
+        store.signal(signal.SIGKILL)
+        # An interval of zero looks in every turn of the event loop.
+        await eventually(lambda: store.pid is None, interval_s=0)
+        assert store.state is store.status().state is ProcessState.BACKING_OFF
+
+
 async def test_a_process_that_exits_at_once_fails_the_start_with_its_log(
     tmp_path: Path, journal: Journal
 ) -> None:

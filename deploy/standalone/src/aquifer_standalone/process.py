@@ -50,7 +50,7 @@ class ChildProcess:
     def __init__(self, spec: ProcessSpec, *, log_dir: Path) -> None:
         self.spec = spec
         self.log_file = log_dir / f"{spec.name}.log"
-        self.state = ProcessState.STOPPED
+        self._state = ProcessState.STOPPED
         self.restarts = 0
         self._life: ProcessRun | None = None
         self._lives: asyncio.Task[None] | None = None
@@ -63,6 +63,14 @@ class ChildProcess:
     def pid(self) -> int | None:
         """The process id while the process runs."""
         return self._life.pid if self._life is not None else None
+
+    @property
+    def state(self) -> ProcessState:
+        """The lifecycle state. A process that is ready has a `pid`."""
+        # The exit code arrives a few turns of the event loop before `_live` resumes.
+        if self._state is ProcessState.READY and self.pid is None:
+            return ProcessState.BACKING_OFF
+        return self._state
 
     def status(self) -> ProcessStatus:
         """Describe the process as it is now."""
@@ -117,10 +125,10 @@ class ChildProcess:
         lives, self._lives = self._lives, None
         if lives is None:
             return
-        self.state = ProcessState.STOPPING
+        self._state = ProcessState.STOPPING
         lives.cancel()
         await asyncio.wait({lives})
-        self.state = ProcessState.STOPPED
+        self._state = ProcessState.STOPPED
         if not lives.cancelled() and (error := lives.exception()) is not None:
             raise error
 
@@ -162,13 +170,13 @@ class ChildProcess:
                 return
             if loop.time() - born >= policy.reset_after_s:
                 delay_s = policy.initial_s
-            self.state = ProcessState.BACKING_OFF
+            self._state = ProcessState.BACKING_OFF
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, policy.max_s)
             self.restarts += 1
 
     async def _live_once(self) -> None:
-        self.state = ProcessState.STARTING
+        self._state = ProcessState.STARTING
         name = self.spec.name
         if self.spec.prepare is not None:
             await self.spec.prepare()
@@ -176,7 +184,7 @@ class ChildProcess:
         try:
             took_s = await life.until_ready()
             self._was_ready = True
-            self.state = ProcessState.READY
+            self._state = ProcessState.READY
             self._ready.set()
             logger.info("process_ready", process=name, pid=life.pid, took_s=round(took_s, 3))
             exit_code = await life.until_exit()
