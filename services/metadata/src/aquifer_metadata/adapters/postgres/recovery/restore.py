@@ -35,13 +35,15 @@ from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
 
-_PRODUCER_ID_GAP: Final = 2**40
+_PRODUCER_ID_LEAD: Final = 2**40
 _OFFSETS: Final = {"log_start_offset", "end_offset"}
 
 # The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
-_RAISE_COUNTERS: Final = text("""
+# So do producer ids, because the store's owner record makes it rise even when two restores start from the same manifest. They
+# lead it by 12 days of the clock, which the lost database's may have been ahead.
+_RAISE_COUNTERS: Final = text(f"""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
-producers AS (UPDATE producer_id_block SET next_producer_id = greatest(next_producer_id, :next_producer_id)),
+producers AS (UPDATE producer_id_block SET next_producer_id = greatest(:version, micros) + {_PRODUCER_ID_LEAD} FROM clock),
 watches AS (UPDATE remote_log_partition SET version = greatest(version, micros) FROM clock)
 UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros), removed_broker_epoch = 0,
   wal_floor = greatest(wal_epoch, micros / 1000), wal_epoch = greatest(wal_epoch, micros / 1000) + 1 FROM clock
@@ -107,13 +109,16 @@ async def restore(
     )
     await advance_access(connection, suspended=True)  # the lost changes may have revoked access
     await advance_quotas(connection)
+    known_version = max(
+        options.owner_version,
+        *(each.version for each in (current, newest)),
+        *(each.next_producer_id - _PRODUCER_ID_LEAD for each in (current, newest)),
+    )
     await connection.execute(
         _RAISE_COUNTERS,
         {
             "cluster_id": result.cluster_id or newest.cluster_id,
-            "version": max(current.version, newest.version, options.owner_version)
-            + 2 * RESTORE_VERSION_GAP,
-            "next_producer_id": newest.next_producer_id + _PRODUCER_ID_GAP,
+            "version": known_version + 2 * RESTORE_VERSION_GAP,
         },
     )
     for table in (tables.broker, tables.cluster_change, tables.recovery_report):
