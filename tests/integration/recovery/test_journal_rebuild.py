@@ -32,6 +32,7 @@ from fixtures.stored_journal import (
 )
 
 T = builders.topic_id_partition("t")
+NEW_EPOCH = 2 * EPOCH_GAP
 APPLY = "aquifer metadata rebuild --apply"
 
 
@@ -110,7 +111,7 @@ async def test_segments_mirror_and_recent_files_make_one_log_that_outlives_a_sec
     # The former owner's late round must not count, however the rebuild is repeated.
     await lost.mirrored(T, placed(never_committed, 4))
     for loses_database in (False, True, False):
-        assert await cluster.entries() == [placed(mirrored, 3), placed(unmirrored, 4, EPOCH_GAP)]
+        assert await cluster.entries() == [placed(mirrored, 3), placed(unmirrored, 4, NEW_EPOCH)]
         log = await cluster.log()
         assert (log.bounds[1:], log.end_offset) == ((0, 3, 0), 6)
         assert ProducerState.from_snapshot(6, log.producers).get(1).last_sequence == 4
@@ -141,7 +142,7 @@ async def test_topics_change_after_the_manifest(cluster, lost):
     assert counts == {"t": 3, "expired": 1, "again": 1, "new": 2}
     assert topics["again"].topic_id == str(again.topic_id)
     assert (COORDINATED | {"retention.ms": "-1"}).items() <= dict(topics["new"].configs).items()
-    assert topics["new"].partitions[1].leader_epoch == 7 + EPOCH_GAP
+    assert topics["new"].partitions[1].leader_epoch == 7 + NEW_EPOCH + EPOCH_GAP
     kept = {T: 0, replace(T, partition=1): 0, added: 2, expired: 40, again: 2, new: 2}
     asked = map(key_of, (*kept, deleted, replaced, short_lived))
     ends = {each.key: each.end_offset for each in await cluster.journal.logs(0, list(asked))}
@@ -192,7 +193,7 @@ async def test_the_later_owner_of_a_forked_journal_keeps_its_offsets(cluster, lo
     await cluster.json(APPLY)
 
     kept = [placed(shared, 0), placed(resent, 1), placed(later, 2)]
-    assert await cluster.entries() == [*kept, placed(former, 3, EPOCH_GAP)]
+    assert await cluster.entries() == [*kept, placed(former, 3, NEW_EPOCH)]
 
 
 @pytest.mark.parametrize(
@@ -240,7 +241,7 @@ async def test_damaged_wal_files_and_a_lost_end_are_reported(cluster, lost):
     assert "t-0: its section of WAL file 5/1-1-1 is corrupt" in damage
     assert "5/1-1-2 is corrupt: it has no trailer" in damage
     assert "t-0: offsets 1-2 are missing" in damage
-    assert await cluster.entries() == [placed(stored[0], 0), placed(stored[3], 3, EPOCH_GAP)]
+    assert await cluster.entries() == [placed(stored[0], 0), placed(stored[3], 3, NEW_EPOCH)]
 
 
 async def test_old_epochs_are_free_only_after_confirmation(cluster, lost):

@@ -20,6 +20,7 @@ from aquifer_core.producers.state import ProducerState
 from fixtures.stored_journal import client_batch, marker, placed
 
 FILE = WalFileId(1, 1, 1, 1)
+NEW_EPOCH = 2 * EPOCH_GAP
 _positions = count()
 
 
@@ -58,11 +59,25 @@ def test_batches_that_the_mirror_lacks_follow_it_in_a_new_leader_epoch(spool):
 
     log, found = replay(spool, [placed(first, 0, 4), outcome], [first, refused, second, third])
 
-    epoch = 4 + EPOCH_GAP
+    epoch = 4 + NEW_EPOCH
     assert found == [placed(first, 0, 4), placed(second, 2, epoch), placed(third, 5, epoch)]
     assert (log.reordered_from, log.rewind_offset, log.end_offset) == (2, 2, 6)
     assert log.bounds.leader_epoch == epoch
     assert (log.gaps, log.damage) == ([], [])
+
+
+@pytest.mark.parametrize("first_batches", [0, 1])
+def test_a_second_rebuild_orders_batches_above_the_epochs_that_followed_the_first(
+    spool, first_batches
+):
+    """Nothing was mirrored in between, so only consumers know those epochs."""
+    first, kept = replay(spool, (), [stored() for _ in range(first_batches)])
+    after_an_election = first.bounds.leader_epoch + EPOCH_GAP + 1
+
+    _, found = replay(spool, kept, [stored()], leader_epoch=first.bounds.leader_epoch)
+
+    assert found[:-1] == kept
+    assert batch_of(found[-1]).partition_leader_epoch > after_an_election
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -94,7 +109,7 @@ def test_producers_keep_their_turns_despite_a_late_retry(spool):
     first, second, retry = stored(producer=1), stored(producer=1, sequence=1), stored(producer=1)
     plain, other = stored(), stored(producer=2)
     _, found = replay(spool, (), [first, plain, second, other, retry])
-    assert found == [placed(b, n, EPOCH_GAP) for n, b in enumerate([first, plain, second, other])]
+    assert found == [placed(b, n, NEW_EPOCH) for n, b in enumerate([first, plain, second, other])]
 
 
 def test_a_batch_whose_predecessor_was_never_stored_is_left_out(spool):
@@ -107,7 +122,7 @@ def test_a_batch_whose_predecessor_was_never_stored_is_left_out(spool):
 def test_an_unmirrored_transactional_batch_is_restored_but_never_committed(spool, later, markers):
     mirrored = [placed(in_transaction(0), 0), *markers]
     log, found = replay(spool, mirrored, [later])
-    assert found == [*mirrored, placed(later, len(mirrored), EPOCH_GAP)]
+    assert found == [*mirrored, placed(later, len(mirrored), NEW_EPOCH)]
     assert log.producers.first_unstable_offset == 2 * len(markers)
     assert log.open_transactions == 1
 

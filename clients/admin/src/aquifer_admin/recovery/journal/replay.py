@@ -22,6 +22,8 @@ from aquifer_admin.recovery.journal.spool import Undecided
 from aquifer_admin.recovery.journal.tiered import TieredPart
 
 _NO_PRODUCER: Final = -1
+# Brokers lead one gap above the epoch that a rebuild has recorded, and the next rebuild may find no trace of that.
+_EPOCH_STEP: Final = 2 * EPOCH_GAP
 
 
 @dataclass(slots=True, kw_only=True)
@@ -109,7 +111,8 @@ class LogReplay:
 
         No marker follows a transactional one: its transaction is unknown, and can only be aborted.
         """
-        mirrored_end, epoch = self.end_offset, self._leader_epoch + EPOCH_GAP
+        self._leader_epoch += _EPOCH_STEP
+        mirrored_end, epoch = self.end_offset, self._leader_epoch
         if self.rewind_offset is None:
             self.rewind_offset = mirrored_end
         for each in batches:
@@ -122,7 +125,6 @@ class LogReplay:
         if not has_last_offset:
             # A copy ends with its last entry. Consumers skip this one.
             yield Marker(self.end_offset - 1, epoch, now_ms, _NO_PRODUCER, -1, -1, False).encode()
-            self._leader_epoch = epoch
         if missing := self._missing_files:
             file, offset = next(iter(missing.items()))
             self.damage.append(
