@@ -11,6 +11,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable
 
+from aquifer_core.health.findings import FindingCode
 from generators.configuration import configuration_page, variables_page
 from generators.page import DOCS, MARK, ROOT
 from generators.telemetry import telemetry_page
@@ -53,6 +54,21 @@ def _tests_by_requirement() -> dict[str, list[str]]:
     return found
 
 
+def findings_page() -> str:
+    """Every code of a finding, with its severity and meaning."""
+    head = (
+        "# Findings\n\n`aquifer status`, its JSON field `findings`, the console and `aquifer.health.findings` use these codes. "
+        "An error makes the command fail.\n\n| code | severity | meaning and remedy |\n|---|---|---|\n"
+    )
+    return (
+        MARK
+        + head
+        + "".join(
+            f"| `{each}` | {each.severity} | {each.meaning} |\n" for each in sorted(FindingCode)
+        )
+    )
+
+
 def errors_page() -> str:
     """Every error reason with its documentation from the .proto file."""
     text = (ROOT / "protos/aquifer/errors/v1/error_reason.proto").read_text()
@@ -85,6 +101,7 @@ def why_page() -> str:
 PAGES: dict[str, Callable[[], str]] = {
     "reference/configuration.md": configuration_page,
     "reference/errors.md": errors_page,
+    "reference/findings.md": findings_page,
     "reference/telemetry.md": telemetry_page,
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,

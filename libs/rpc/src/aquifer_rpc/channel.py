@@ -12,6 +12,8 @@ from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.calls import Method
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.client.membership import Membership
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.witness import DatabaseWitness
@@ -28,6 +30,8 @@ def connect(
     *,
     settings: GrpcClientSettings | None = None,
     witness: DatabaseWitness | None = None,
+    identity: ClusterIdentity | None = None,
+    is_source: bool = False,
 ) -> "Channel":
     """A channel to one address, or to several replicas of one service.
 
@@ -37,13 +41,17 @@ def connect(
         target: `host:port`, several of them separated by commas, or a list.
         settings: None takes the defaults.
         witness: for the metadata service; lets it notice that its database went back.
+        identity: presented with every call; None takes `ClusterIdentity.current`.
+        is_source: this is the process's own metadata service, from which it learns the identity. A witness implies it.
 
     Raises:
         InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
     """
     texts = target.split(",") if isinstance(target, str) else target
     targets = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
-    return Channel(targets, settings or GrpcClientSettings(), witness)
+    return Channel(
+        targets, settings or GrpcClientSettings(), witness, identity=identity, is_source=is_source
+    )
 
 
 def check_credentials(settings: GrpcClientSettings) -> None:
@@ -70,9 +78,16 @@ class Channel(grpc.aio.Channel):
         targets: Sequence[str],
         settings: GrpcClientSettings,
         witness: DatabaseWitness | None = None,
+        *,
+        identity: ClusterIdentity | None = None,
+        is_source: bool = False,
     ) -> None:
         self._settings = settings
-        self._witness = witness
+        self._membership = Membership(
+            witness=witness,
+            identity=identity or ClusterIdentity.current(),
+            is_source=is_source or witness is not None,
+        )
         self._token = _token_file(settings)
         self._resolver = Resolver(targets, settings, partial(_raw_channel, settings))
         self._endpoints = self._resolver.endpoints
@@ -149,7 +164,7 @@ class Channel(grpc.aio.Channel):
             default_deadline_s=self._settings.deadline_s,
             request_streaming=request == "stream",
             response_streaming=response == "stream",
-            witness=self._witness,
+            membership=self._membership,
         )
 
 

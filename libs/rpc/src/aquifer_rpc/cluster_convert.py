@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -30,6 +31,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 
 from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 _OPERATIONS = {
     ConfigOperation.SET: pb.CONFIG_OPERATION_SET,
@@ -171,6 +173,7 @@ def topic_to_pb(value: TopicInfo) -> pb.Topic:
         name=value.name,
         partitions=[partition_to_pb(partition) for partition in value.partitions],
         configs=value.configs,
+        gaps=map(gap_to_pb, value.gaps),
     )
 
 
@@ -189,6 +192,7 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
             for each in sorted(message.partitions, key=lambda each: each.partition)
         ),
         configs=dict(message.configs),
+        gaps=tuple(map(gap_from_pb, message.gaps)),
     )
 
 
@@ -207,6 +211,17 @@ def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
         removed_broker_epoch=message.snapshot.removed_broker_epoch,
+        defaults=tuple(map(default_from_pb, content.defaults)),
+    )
+
+
+def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:
+    """A default of the cluster."""
+    return ClusterDefault(
+        key=message.key,
+        value=message.value,
+        dispute=message.dispute,
+        is_changing=message.is_changing,
     )
 
 

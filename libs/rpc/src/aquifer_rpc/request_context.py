@@ -51,6 +51,11 @@ def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     return list(carrier.items())
 
 
+def is_recovering() -> bool:
+    """Whether a `despite_outdated_database` block is running."""
+    return _RECOVERING.get()
+
+
 @contextmanager
 def despite_outdated_database() -> Iterator[None]:
     """Calls made in the block are served even from a database that went back. For diagnosis and repair only."""

@@ -13,6 +13,7 @@ from aquifer_core.journal.store import JournalStore
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.settings import GrpcClientSettings
 
 _DEADLINE_S: Final = 5.0
@@ -30,6 +31,7 @@ class CoordinatorClient:
         self._shard = shard
         self._store = store
         self._settings = settings
+        self._identity = ClusterIdentity.current()
         self._lookups: RequestBatcher[None, None] = RequestBatcher(
             self._look_up, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False
         )
@@ -113,7 +115,10 @@ class CoordinatorClient:
 
     async def _connect(self, address: str) -> None:
         if address != self._address:
-            previous, channel = self._owner, connect(address, settings=self._settings)
+            previous, channel = (
+                self._owner,
+                connect(address, settings=self._settings, identity=self._identity),
+            )
             self._address, self._owner = address, (channel, BatchCoordinatorServiceStub(channel))
             if previous is not None:
                 await previous[0].close()

@@ -38,8 +38,12 @@ class GrpcJournalStore:
         response = await call_unary(self._stub.DescribeShards, request, deadline_s=_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
 
-    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
-        request = pb.ClaimShardsRequest(owner=owner, address=address, problem=problem)
+    async def claim(
+        self, owner: str, address: str, problem: str = "", impediment: str = ""
+    ) -> Shards:
+        request = pb.ClaimShardsRequest(
+            owner=owner, address=address, problem=problem, impediment=impediment
+        )
         response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
 

@@ -25,6 +25,7 @@ class OwnerState:
     running: bool
     has_topic: bool = False
     storage_claims: bool = False
+    is_new: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

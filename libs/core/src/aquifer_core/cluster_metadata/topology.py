@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, Self
 
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
@@ -138,6 +140,7 @@ class TopicInfo:
     name: str
     partitions: tuple[PartitionInfo, ...]
     configs: Mapping[str, str] = field(default_factory=dict)
+    gaps: tuple[Gap, ...] = ()
 
     def partition(self, number: int) -> PartitionInfo | None:
         """A partition by its number."""
@@ -156,6 +159,7 @@ class ClusterUpdate:
 
     Attributes:
         removed_broker_epoch: In a snapshot, the highest epoch of a registration that was deleted.
+        defaults: All of them; none in a heartbeat, or from an earlier release.
     """
 
     version: int
@@ -168,6 +172,7 @@ class ClusterUpdate:
     wal_epoch: int = 0
     wal_floor: int = -1
     removed_broker_epoch: int = 0
+    defaults: tuple[ClusterDefault, ...] = ()
 
 
 class ConfigOperation(Enum):

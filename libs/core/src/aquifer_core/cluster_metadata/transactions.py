@@ -25,6 +25,10 @@ class TransactionPhase(StrEnum):
 
 PREPARED: Final = (TransactionPhase.PREPARE_COMMIT, TransactionPhase.PREPARE_ABORT)
 UNFINISHED: Final = (TransactionPhase.ONGOING, *PREPARED)
+COMPLETED: Final = {
+    TransactionPhase.PREPARE_COMMIT: TransactionPhase.COMPLETE_COMMIT,
+    TransactionPhase.PREPARE_ABORT: TransactionPhase.COMPLETE_ABORT,
+}
 
 
 class ProducerIdentity(NamedTuple):
@@ -69,6 +73,46 @@ class Transaction:
     coordinator_epoch: int = 0
     version: int = 0
     last_ended: bytes = b""
+
+    @property
+    def batch_epoch(self) -> int:
+        """The producer epoch in the batches of an unfinished or recovered transaction."""
+        if self.phase is TransactionPhase.ONGOING:
+            return self.producer.epoch
+        return self.marker_producer.epoch - (self.marker_producer != self.previous_producer)
+
+    @property
+    def recovered_decision(self) -> "Decision | None":
+        """Set if a rebuild has restored it from the manifest. Only such a transaction is complete and has partitions."""
+        if self.phase not in COMPLETED.values() or not self.partitions:
+            return None
+        return Decision(
+            producer_id=self.marker_producer.producer_id,
+            producer_epoch=self.batch_epoch,
+            coordinator_epoch=self.coordinator_epoch,
+            committed=self.phase is TransactionPhase.COMPLETE_COMMIT,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """An outcome that stays true however old it gets.
+
+    All earlier markers of the producer have a lower `coordinator_epoch`, and its next transaction began only after every
+    partition had a marker of that epoch or a later one.
+    """
+
+    producer_id: int
+    producer_epoch: int
+    coordinator_epoch: int
+    committed: bool
+
+    def decides(self, producer_epoch: int, last_coordinator_epoch: int) -> bool:
+        """Whether it is that of the producer's open transaction, given a log's state of the producer."""
+        return (
+            producer_epoch == self.producer_epoch
+            and last_coordinator_epoch < self.coordinator_epoch
+        )
 
 
 class TransactionLog(Protocol):

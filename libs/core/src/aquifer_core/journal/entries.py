@@ -50,6 +50,16 @@ class Marker(NamedTuple):
     coordinator_epoch: int
     commit: bool
 
+    @classmethod
+    def padding(cls, offset: int, leader_epoch: int) -> "Marker":
+        """Takes a lost offset, to show a copy where a gap begins or ends."""
+        return cls(offset, leader_epoch, -1, -1, -1, -1, False)
+
+    @property
+    def is_in_gap(self) -> bool:
+        """Whether it takes the offset of a lost entry. Such a marker has no time, or no producer."""
+        return min(self.timestamp_ms, self.producer_id) < 0
+
     def encode(self) -> bytes:
         """The entry."""
         return _MARKER.pack(Kind.MARKER, *self)

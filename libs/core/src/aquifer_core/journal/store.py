@@ -106,8 +106,10 @@ class JournalStore(Protocol):
     async def describe(self) -> Shards:
         """Reads the shards."""
 
-    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
-        """Renews a process's leases, and gives it the shards that have none."""
+    async def claim(
+        self, owner: str, address: str, problem: str = "", impediment: str = ""
+    ) -> Shards:
+        """Renews a process's leases, and gives it the shards that have none, unless it has an impediment and another has none."""
 
     async def release(self, lease: Lease) -> None:
         """Ends a lease."""

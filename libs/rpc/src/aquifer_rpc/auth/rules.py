@@ -65,7 +65,7 @@ _SERVICES: Final = {
         "RewrapSegment": Rule(_OPERATOR, audited=True),
         "WarmSegment": Rule(_OPERATOR, audited=True),
         "CheckStore": Rule(_OPERATOR, audited=True),
-        "GetCapabilities": Rule(_ANY),
+        "GetCapabilities": Rule(_ALL),
         "ListKeyReferences": Rule(_OPERATOR | _VIEWER),
     },
     "aquifer.storage.v1.WalStorageService": {
@@ -113,6 +113,7 @@ _SERVICES: Final = {
         "GetStoreBinding": Rule(_ANY),
         "PutStoreBinding": Rule(_MANAGER | _OPERATOR, audited=True),
         "DescribeOwner": Rule(_ANY),
+        "AdmitNewCluster": Rule(_MANAGER | _OPERATOR, audited=True),
         "SampleSegments": Rule(_ANY),
         "ListStalledDeletions": Rule(_ANY),
         "ListRemotePartitions": Rule(_ANY),
@@ -140,7 +141,7 @@ _SERVICES: Final = {
         "SyncJournalHead": Rule(_COORDINATOR),
         "RequireRound": Rule(_COORDINATOR),
         "ListRounds": Rule(_COORDINATOR | _OPERATOR),
-        "ListCoordinatedLogs": Rule(_COORDINATOR),
+        "ListCoordinatedLogs": Rule(_BROKER | _COORDINATOR),
         "GetChunks": Rule(_COORDINATOR | _OPERATOR),
         "PutCheckpoint": Rule(_COORDINATOR),
     },
@@ -255,6 +256,11 @@ _SERVICES: Final = {
         "PauseTasks": Rule(_OPERATOR, audited=True),
         "ResumeTasks": Rule(_OPERATOR, audited=True),
     },
+    "aquifer.metadata.v1.AuditService": {
+        "ListStoredOffsets": Rule(_ANY),
+        "AcceptGaps": Rule(_OPERATOR, audited=True),
+    },
+    "aquifer.manager.v1.AuditReportService": {"GetAuditReport": Rule(_OPERATOR | _VIEWER)},
     "aquifer.manager.v1.WalManagerService": {
         "RegisterWalFile": Rule(_BROKER),
     },
@@ -266,6 +272,9 @@ _SERVICES: Final = {
         "RollSegment": Rule(_MANAGER),
         "ReportWalReferences": Rule(_MANAGER),
         "ListProducersBehind": Rule(_OPERATOR | _VIEWER),
+        "ListLedOffsets": Rule(_MANAGER),
+        "FindWalOffsets": Rule(_OPERATOR | _VIEWER),
+        "EndHangingTransactions": Rule(_OPERATOR, audited=True),
     },
 }
 

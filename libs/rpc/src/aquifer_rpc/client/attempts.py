@@ -10,9 +10,9 @@ from aquifer_core.errors import AquiferError, DeadlineExceededError, ErrorReason
 
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
+from aquifer_rpc.client.membership import Membership
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
-from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.errors import from_cancellation, from_rpc_error
 
 # Exceptions of a grpc.aio call. UsageError and InvalidStateError mean that the channel is closed or
@@ -49,9 +49,9 @@ class Attempts:
         policy: RetryPolicy,
         options: CallOptions,
         record: CallRecord,
-        witness: DatabaseWitness | None = None,
+        membership: Membership,
     ) -> None:
-        self._witness = witness
+        self._membership = membership
         self._resolver = resolver
         self._endpoints = resolver.endpoints
         self._policy = policy
@@ -114,8 +114,7 @@ class Attempts:
             decoded = cut
         if decoded.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             self._endpoints.mark_down(endpoint)
-        if self._witness is not None:
-            self._witness.failed(decoded)
+        self._membership.failed(decoded)
         return decoded
 
     def _remaining_s(self) -> float | None:

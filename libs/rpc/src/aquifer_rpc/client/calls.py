@@ -10,15 +10,16 @@ from weakref import WeakKeyDictionary
 import grpc
 import grpc.aio
 from aquifer_core.cluster_metadata.database_position import POSITION_HEADER
+from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
 
 from aquifer_rpc.auth.tokens import GivenToken, TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
+from aquifer_rpc.client.membership import Membership
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.sender import Sender
-from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.request_context import text_metadata
 
 Req = TypeVar("Req")
@@ -126,7 +127,7 @@ class Method:
     default_deadline_s: float
     request_streaming: bool
     response_streaming: bool
-    witness: DatabaseWitness | None = None
+    membership: Membership
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
         """Dispatches by RPC type; `timeout` is the deadline in seconds."""
@@ -146,9 +147,11 @@ class Method:
                 try:
                     call = self._start(endpoint, record, timeout_s, request)
                     answer = await call
-                    if self.witness is not None:
+                    if self.membership.is_source:
                         trailers = text_metadata(await call.trailing_metadata())
-                        await self.witness.observe(trailers.get(POSITION_HEADER, ""))
+                        await self.membership.observe(
+                            trailers.get(POSITION_HEADER, ""), trailers.get(IDENTITY_HEADER, "")
+                        )
                 except CALL_FAILURES as error:
                     await attempts.failed(endpoint, error)
                 else:
@@ -167,8 +170,11 @@ class Method:
                     call = self._start(endpoint, record, timeout_s, request)
                     while (message := await call.read()) is not grpc.aio.EOF:
                         started = True
-                        if self.witness is not None:
-                            await self.witness.observe(getattr(message, "database_position", ""))
+                        if self.membership.is_source:
+                            await self.membership.observe(
+                                getattr(message, "database_position", ""),
+                                getattr(message, "cluster_identity", ""),
+                            )
                         yield message
                 except CALL_FAILURES as error:
                     if started:
@@ -215,7 +221,7 @@ class Method:
         options = CallOptions(
             deadline_s=None if chosen_s == FOREVER else chosen_s, retry=retry, affinity=affinity
         )
-        return Attempts(self.resolver, self.policy, options, record, self.witness)
+        return Attempts(self.resolver, self.policy, options, record, self.membership)
 
     def _start(
         self, endpoint: Endpoint, record: CallRecord, timeout_s: float | None, *request: Any
@@ -226,8 +232,7 @@ class Method:
         if inner is None:
             inner = self.bound[endpoint] = self.bind(endpoint.channel)
         headers = record.metadata if self.token is None else (*record.metadata, self.token.header())
-        if self.witness is not None:
-            headers += self.witness.headers()
+        headers += self.membership.headers()
         call = inner(*request, timeout=timeout_s, metadata=headers)
         endpoint.track(call)
         return call

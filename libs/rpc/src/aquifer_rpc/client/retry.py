@@ -2,18 +2,21 @@
 
 import random
 from dataclasses import dataclass
+from typing import Final
 
 from aquifer_core.errors import AquiferError, ErrorReason, QuotaExceededError, UnavailableError
 from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_rpc.settings import GrpcClientSettings
 
+_NEED_OPERATOR: Final = (ErrorReason.DATABASE_OUTDATED, ErrorReason.CLUSTER_MISMATCH)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
     """Retries UNAVAILABLE with backoff and jitter, and RESOURCE_EXHAUSTED only with `RetryInfo`.
 
-    ABORTED is not retried here, because the caller must reread its state first. Nor is DATABASE_OUTDATED, which needs an operator.
+    ABORTED is not retried here, because the caller must reread its state first. Nor is an error that needs an operator.
     """
 
     max_attempts: int
@@ -40,7 +43,7 @@ class RetryPolicy:
         asked_s = None if error.retry_after_ms is None else error.retry_after_ms / 1000
         if isinstance(error, QuotaExceededError):
             return None if asked_s is None else asked_s * random.uniform(1.0, 1.1)
-        if not isinstance(error, UnavailableError) or error.reason is ErrorReason.DATABASE_OUTDATED:
+        if not isinstance(error, UnavailableError) or error.reason in _NEED_OPERATOR:
             return None
         backoff = Backoff.between(self.backoff_min_s, self.backoff_max_s)
         return max(asked_s or 0.0, backoff.delay_s(attempt))

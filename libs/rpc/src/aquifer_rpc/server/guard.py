@@ -30,9 +30,9 @@ class GuardedCall:
         """The request's text metadata."""
         return text_metadata(self.context.invocation_metadata())
 
-    def set_trailer(self, key: str, value: str) -> None:
-        """Sets the one trailer that a successful response has beside the request id."""
-        self.context.set_trailing_metadata(((REQUEST_ID_KEY, REQUEST_ID.get()), (key, value)))
+    def set_trailers(self, trailers: Mapping[str, str]) -> None:
+        """Sets the trailers that a successful response has beside the request id."""
+        self.context.set_trailing_metadata(((REQUEST_ID_KEY, REQUEST_ID.get()), *trailers.items()))
 
 
 class CallGuard(Protocol):

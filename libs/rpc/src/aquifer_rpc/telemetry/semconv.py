@@ -590,6 +590,15 @@ COORDINATOR_RESULTS: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Memory of the results that a coordinator keeps for resends. Batches are refused above 256 MiB.",
 )
+FINDING_CODE: Final = Attribute(key="aquifer.finding.code", doc="See [findings](findings.md).")
+FINDING_SEVERITY: Final = Attribute(key="aquifer.finding.severity", doc="`error` or `warning`.")
+HEALTH_FINDINGS: Final = Metric(
+    name="aquifer.health.findings",
+    unit="{finding}",
+    kind=InstrumentKind.GAUGE,
+    doc="Findings in the whole cluster. Every manager reports those of its audit, and every console all those of `aquifer status`.",
+    attributes=(FINDING_CODE, FINDING_SEVERITY),
+)
 UNSERVED_SHARDS: Final = Metric(
     name="aquifer.cluster.shards.unserved",
     unit="{shard}",

@@ -22,68 +22,83 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health__pb2
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 from aquifer.common.v1 import wal_pb2 as aquifer_dot_common_dot_v1_dot_wal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/broker/v1/broker_log_service.proto\x12\x11\x61quifer.broker.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"\x9d\x01\n\x0b\x44\x65scribeLog\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1c\n\x14segments_from_offset\x18\x02 \x01(\x03\x12\x14\n\x0cmax_segments\x18\x03 \x01(\x05\x12\x19\n\x11preview_retention\x18\x04 \x01(\x08\"C\n\x13\x44\x65scribeLogsRequest\x12,\n\x04logs\x18\x01 \x03(\x0b\x32\x1e.aquifer.broker.v1.DescribeLog\"\x88\x01\n\rRolledSegment\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x18\n\x10max_timestamp_ms\x18\x04 \x01(\x03\x12 \n\x18has_aborted_transactions\x18\x05 \x01(\x08\"\x91\x05\n\x0eLogDescription\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0f\n\x07missing\x18\x02 \x01(\x08\x12\x0e\n\x06leader\x18\x03 \x01(\x08\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x06 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x07 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x08 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\t \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\n \x01(\x03\x12:\n\rleader_epochs\x18\x0b \x03(\x0b\x32#.aquifer.common.v1.LeaderEpochEntry\x12\x32\n\x08segments\x18\x0c \x03(\x0b\x32 .aquifer.broker.v1.RolledSegment\x12\x18\n\x10local_only_bytes\x18\r \x01(\x03\x12\x13\n\x0blocal_bytes\x18\x0e \x01(\x03\x12\x16\n\x0elocal_segments\x18\x0f \x01(\x05\x12\x43\n\x11retention_preview\x18\x10 \x01(\x0b\x32#.aquifer.broker.v1.RetentionPreviewH\x00\x88\x01\x01\x12=\n\x0e\x61\x63tive_segment\x18\x11 \x01(\x0b\x32 .aquifer.broker.v1.ActiveSegmentH\x01\x88\x01\x01\x42\x14\n\x12_retention_previewB\x11\n\x0f_active_segment\"\x7f\n\rActiveSegment\x12\x12\n\nsize_bytes\x18\x01 \x01(\x03\x12\x11\n\tmax_bytes\x18\x02 \x01(\x03\x12\x15\n\rroll_after_ms\x18\x03 \x01(\x03\x12\x1c\n\x0fidle_roll_at_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x42\x12\n\x10_idle_roll_at_ms\"{\n\x10RetentionPreview\x12\x14\n\x0cretention_ms\x18\x01 \x01(\x03\x12\x17\n\x0fretention_bytes\x18\x02 \x01(\x03\x12\x10\n\x08segments\x18\x03 \x01(\x05\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\"G\n\x14\x44\x65scribeLogsResponse\x12/\n\x04logs\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.LogDescription\"$\n\x13ListLogUsageRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\x89\x03\n\x08LogUsage\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x04 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x05 \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\x06 \x01(\x03\x12\x12\n\ndisk_bytes\x18\x07 \x01(\x03\x12\x18\n\x10local_only_bytes\x18\x08 \x01(\x03\x12-\n\x03wal\x18\t \x01(\x0b\x32\x1b.aquifer.broker.v1.WalUsageH\x00\x88\x01\x01\x12\x31\n\x06growth\x18\n \x01(\x0b\x32\x1c.aquifer.broker.v1.LogGrowthH\x01\x88\x01\x01\x12\x15\n\rsegment_bytes\x18\x0b \x01(\x03\x12\x12\n\nsegment_ms\x18\x0c \x01(\x03\x12\x19\n\x11records_per_batch\x18\r \x01(\x01\x42\x06\n\x04_walB\t\n\x07_growth\"H\n\x08WalUsage\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"G\n\tLogGrowth\x12\x10\n\x08since_ms\x18\x01 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"L\n\tWalLimits\x12\x17\n\x0fputs_per_second\x18\x01 \x01(\x01\x12\x12\n\nfile_bytes\x18\x02 \x01(\x03\x12\x12\n\nsegment_ms\x18\x03 \x01(\x03\"\x87\x01\n\x14ListLogUsageResponse\x12)\n\x04logs\x18\x01 \x03(\x0b\x32\x1b.aquifer.broker.v1.LogUsage\x12\x35\n\nwal_limits\x18\x02 \x01(\x0b\x32\x1c.aquifer.broker.v1.WalLimitsH\x00\x88\x01\x01\x42\r\n\x0b_wal_limits\"i\n\x12\x43opySegmentRequest\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12=\n\x08metadata\x18\x02 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x88\x01\n\nCopyResult\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x1d\n\x10remote_log_index\x18\x03 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"h\n\x13\x43opySegmentResponse\x12\x12\n\nsent_bytes\x18\x01 \x01(\x03\x12\x32\n\x06result\x18\x02 \x01(\x0b\x32\x1d.aquifer.broker.v1.CopyResultH\x00\x88\x01\x01\x42\t\n\x07_result\"\x94\x02\n\x1dUpdateRemoteLogOffsetsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x1d\n\x10log_start_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\"\n\x15highest_remote_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x19\n\x0clatest_epoch\x18\x05 \x01(\x05H\x02\x88\x01\x01\x42\x13\n\x11_log_start_offsetB\x18\n\x16_highest_remote_offsetB\x0f\n\r_latest_epoch\":\n\x1eUpdateRemoteLogOffsetsResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\"k\n\x12RollSegmentRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\"1\n\x13RollSegmentResponse\x12\x1a\n\x12\x61\x63tive_base_offset\x18\x01 \x01(\x03\"U\n\x1aReportWalReferencesRequest\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"K\n\x1bReportWalReferencesResponse\x12,\n\x06report\x18\x01 \x01(\x0b\x32\x1c.aquifer.common.v1.WalReport\"\x1c\n\x1aListProducersBehindRequest\"S\n\x1bListProducersBehindResponse\x12\x34\n\tproducers\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.ProducerBehind\"\xbc\x01\n\x0eProducerBehind\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0c\n\x04host\x18\x03 \x01(\t\x12\x17\n\x0fwindow_requests\x18\x04 \x01(\x05\x12\x14\n\x0cwindow_bytes\x18\x05 \x01(\x03\x12\x16\n\x0e\x63lient_setting\x18\x06 \x01(\t\x12\x16\n\x0e\x62roker_setting\x18\x07 \x01(\t\x12\x17\n\x0fputs_per_second\x18\x08 \x01(\x01\x32\x81\x06\n\x10\x42rokerLogService\x12_\n\x0c\x44\x65scribeLogs\x12&.aquifer.broker.v1.DescribeLogsRequest\x1a\'.aquifer.broker.v1.DescribeLogsResponse\x12\x61\n\x0cListLogUsage\x12&.aquifer.broker.v1.ListLogUsageRequest\x1a\'.aquifer.broker.v1.ListLogUsageResponse0\x01\x12^\n\x0b\x43opySegment\x12%.aquifer.broker.v1.CopySegmentRequest\x1a&.aquifer.broker.v1.CopySegmentResponse0\x01\x12}\n\x16UpdateRemoteLogOffsets\x12\x30.aquifer.broker.v1.UpdateRemoteLogOffsetsRequest\x1a\x31.aquifer.broker.v1.UpdateRemoteLogOffsetsResponse\x12\\\n\x0bRollSegment\x12%.aquifer.broker.v1.RollSegmentRequest\x1a&.aquifer.broker.v1.RollSegmentResponse\x12v\n\x13ReportWalReferences\x12-.aquifer.broker.v1.ReportWalReferencesRequest\x1a..aquifer.broker.v1.ReportWalReferencesResponse0\x01\x12t\n\x13ListProducersBehind\x12-.aquifer.broker.v1.ListProducersBehindRequest\x1a..aquifer.broker.v1.ListProducersBehindResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/broker/v1/broker_log_service.proto\x12\x11\x61quifer.broker.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"\x9d\x01\n\x0b\x44\x65scribeLog\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1c\n\x14segments_from_offset\x18\x02 \x01(\x03\x12\x14\n\x0cmax_segments\x18\x03 \x01(\x05\x12\x19\n\x11preview_retention\x18\x04 \x01(\x08\"C\n\x13\x44\x65scribeLogsRequest\x12,\n\x04logs\x18\x01 \x03(\x0b\x32\x1e.aquifer.broker.v1.DescribeLog\"\x88\x01\n\rRolledSegment\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x18\n\x10max_timestamp_ms\x18\x04 \x01(\x03\x12 \n\x18has_aborted_transactions\x18\x05 \x01(\x08\"\x91\x05\n\x0eLogDescription\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0f\n\x07missing\x18\x02 \x01(\x08\x12\x0e\n\x06leader\x18\x03 \x01(\x08\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x06 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x07 \x01(\x03\x12\x16\n\x0ehigh_watermark\x18\x08 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\t \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\n \x01(\x03\x12:\n\rleader_epochs\x18\x0b \x03(\x0b\x32#.aquifer.common.v1.LeaderEpochEntry\x12\x32\n\x08segments\x18\x0c \x03(\x0b\x32 .aquifer.broker.v1.RolledSegment\x12\x18\n\x10local_only_bytes\x18\r \x01(\x03\x12\x13\n\x0blocal_bytes\x18\x0e \x01(\x03\x12\x16\n\x0elocal_segments\x18\x0f \x01(\x05\x12\x43\n\x11retention_preview\x18\x10 \x01(\x0b\x32#.aquifer.broker.v1.RetentionPreviewH\x00\x88\x01\x01\x12=\n\x0e\x61\x63tive_segment\x18\x11 \x01(\x0b\x32 .aquifer.broker.v1.ActiveSegmentH\x01\x88\x01\x01\x42\x14\n\x12_retention_previewB\x11\n\x0f_active_segment\"\x7f\n\rActiveSegment\x12\x12\n\nsize_bytes\x18\x01 \x01(\x03\x12\x11\n\tmax_bytes\x18\x02 \x01(\x03\x12\x15\n\rroll_after_ms\x18\x03 \x01(\x03\x12\x1c\n\x0fidle_roll_at_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x42\x12\n\x10_idle_roll_at_ms\"{\n\x10RetentionPreview\x12\x14\n\x0cretention_ms\x18\x01 \x01(\x03\x12\x17\n\x0fretention_bytes\x18\x02 \x01(\x03\x12\x10\n\x08segments\x18\x03 \x01(\x05\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\"G\n\x14\x44\x65scribeLogsResponse\x12/\n\x04logs\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.LogDescription\"$\n\x13ListLogUsageRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\x89\x03\n\x08LogUsage\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x04 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x05 \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\x06 \x01(\x03\x12\x12\n\ndisk_bytes\x18\x07 \x01(\x03\x12\x18\n\x10local_only_bytes\x18\x08 \x01(\x03\x12-\n\x03wal\x18\t \x01(\x0b\x32\x1b.aquifer.broker.v1.WalUsageH\x00\x88\x01\x01\x12\x31\n\x06growth\x18\n \x01(\x0b\x32\x1c.aquifer.broker.v1.LogGrowthH\x01\x88\x01\x01\x12\x15\n\rsegment_bytes\x18\x0b \x01(\x03\x12\x12\n\nsegment_ms\x18\x0c \x01(\x03\x12\x19\n\x11records_per_batch\x18\r \x01(\x01\x42\x06\n\x04_walB\t\n\x07_growth\"H\n\x08WalUsage\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"G\n\tLogGrowth\x12\x10\n\x08since_ms\x18\x01 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"L\n\tWalLimits\x12\x17\n\x0fputs_per_second\x18\x01 \x01(\x01\x12\x12\n\nfile_bytes\x18\x02 \x01(\x03\x12\x12\n\nsegment_ms\x18\x03 \x01(\x03\"\x87\x01\n\x14ListLogUsageResponse\x12)\n\x04logs\x18\x01 \x03(\x0b\x32\x1b.aquifer.broker.v1.LogUsage\x12\x35\n\nwal_limits\x18\x02 \x01(\x0b\x32\x1c.aquifer.broker.v1.WalLimitsH\x00\x88\x01\x01\x42\r\n\x0b_wal_limits\"i\n\x12\x43opySegmentRequest\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12=\n\x08metadata\x18\x02 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x88\x01\n\nCopyResult\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x1d\n\x10remote_log_index\x18\x03 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"h\n\x13\x43opySegmentResponse\x12\x12\n\nsent_bytes\x18\x01 \x01(\x03\x12\x32\n\x06result\x18\x02 \x01(\x0b\x32\x1d.aquifer.broker.v1.CopyResultH\x00\x88\x01\x01\x42\t\n\x07_result\"\x94\x02\n\x1dUpdateRemoteLogOffsetsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x1d\n\x10log_start_offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\"\n\x15highest_remote_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x19\n\x0clatest_epoch\x18\x05 \x01(\x05H\x02\x88\x01\x01\x42\x13\n\x11_log_start_offsetB\x18\n\x16_highest_remote_offsetB\x0f\n\r_latest_epoch\":\n\x1eUpdateRemoteLogOffsetsResponse\x12\x18\n\x10log_start_offset\x18\x01 \x01(\x03\"k\n\x12RollSegmentRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\"1\n\x13RollSegmentResponse\x12\x1a\n\x12\x61\x63tive_base_offset\x18\x01 \x01(\x03\"U\n\x1aReportWalReferencesRequest\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"K\n\x1bReportWalReferencesResponse\x12,\n\x06report\x18\x01 \x01(\x0b\x32\x1c.aquifer.common.v1.WalReport\"\x1c\n\x1aListProducersBehindRequest\"S\n\x1bListProducersBehindResponse\x12\x34\n\tproducers\x18\x01 \x03(\x0b\x32!.aquifer.broker.v1.ProducerBehind\"\xbc\x01\n\x0eProducerBehind\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0c\n\x04host\x18\x03 \x01(\t\x12\x17\n\x0fwindow_requests\x18\x04 \x01(\x05\x12\x14\n\x0cwindow_bytes\x18\x05 \x01(\x03\x12\x16\n\x0e\x63lient_setting\x18\x06 \x01(\t\x12\x16\n\x0e\x62roker_setting\x18\x07 \x01(\t\x12\x17\n\x0fputs_per_second\x18\x08 \x01(\x01\"?\n\x15ListLedOffsetsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x17\n\x0f\x63luster_version\x18\x02 \x01(\x03\"y\n\x16ListLedOffsetsResponse\x12\x31\n\npartitions\x18\x01 \x03(\x0b\x32\x1d.aquifer.broker.v1.LedOffsets\x12,\n\x08\x66indings\x18\x02 \x03(\x0b\x32\x1a.aquifer.common.v1.Finding\"u\n\nLedOffsets\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x17\n\x0funtiered_offset\x18\x04 \x01(\x03\x12\x0f\n\x07lineage\x18\x05 \x03(\x03\"g\n\x15\x46indWalOffsetsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\r\n\x05\x66iles\x18\x02 \x03(\t\"M\n\x16\x46indWalOffsetsResponse\x12$\n\x04gaps\x18\x01 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\r\n\x05\x66iles\x18\x02 \x03(\t\"y\n\x1d\x45ndHangingTransactionsRequest\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\x0e\n\x06\x63ommit\x18\x02 \x01(\x08\x12\r\n\x05topic\x18\x03 \x01(\t\x12\x16\n\tpartition\x18\x04 \x01(\x05H\x00\x88\x01\x01\x42\x0c\n\n_partition\"Y\n\x1e\x45ndHangingTransactionsResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition2\xd0\x08\n\x10\x42rokerLogService\x12_\n\x0c\x44\x65scribeLogs\x12&.aquifer.broker.v1.DescribeLogsRequest\x1a\'.aquifer.broker.v1.DescribeLogsResponse\x12\x61\n\x0cListLogUsage\x12&.aquifer.broker.v1.ListLogUsageRequest\x1a\'.aquifer.broker.v1.ListLogUsageResponse0\x01\x12^\n\x0b\x43opySegment\x12%.aquifer.broker.v1.CopySegmentRequest\x1a&.aquifer.broker.v1.CopySegmentResponse0\x01\x12}\n\x16UpdateRemoteLogOffsets\x12\x30.aquifer.broker.v1.UpdateRemoteLogOffsetsRequest\x1a\x31.aquifer.broker.v1.UpdateRemoteLogOffsetsResponse\x12\\\n\x0bRollSegment\x12%.aquifer.broker.v1.RollSegmentRequest\x1a&.aquifer.broker.v1.RollSegmentResponse\x12v\n\x13ReportWalReferences\x12-.aquifer.broker.v1.ReportWalReferencesRequest\x1a..aquifer.broker.v1.ReportWalReferencesResponse0\x01\x12t\n\x13ListProducersBehind\x12-.aquifer.broker.v1.ListProducersBehindRequest\x1a..aquifer.broker.v1.ListProducersBehindResponse\x12g\n\x0eListLedOffsets\x12(.aquifer.broker.v1.ListLedOffsetsRequest\x1a).aquifer.broker.v1.ListLedOffsetsResponse0\x01\x12\x65\n\x0e\x46indWalOffsets\x12(.aquifer.broker.v1.FindWalOffsetsRequest\x1a).aquifer.broker.v1.FindWalOffsetsResponse\x12}\n\x16\x45ndHangingTransactions\x12\x30.aquifer.broker.v1.EndHangingTransactionsRequest\x1a\x31.aquifer.broker.v1.EndHangingTransactionsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.broker.v1.broker_log_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DESCRIBELOG']._serialized_start=163
-  _globals['_DESCRIBELOG']._serialized_end=320
-  _globals['_DESCRIBELOGSREQUEST']._serialized_start=322
-  _globals['_DESCRIBELOGSREQUEST']._serialized_end=389
-  _globals['_ROLLEDSEGMENT']._serialized_start=392
-  _globals['_ROLLEDSEGMENT']._serialized_end=528
-  _globals['_LOGDESCRIPTION']._serialized_start=531
-  _globals['_LOGDESCRIPTION']._serialized_end=1188
-  _globals['_ACTIVESEGMENT']._serialized_start=1190
-  _globals['_ACTIVESEGMENT']._serialized_end=1317
-  _globals['_RETENTIONPREVIEW']._serialized_start=1319
-  _globals['_RETENTIONPREVIEW']._serialized_end=1442
-  _globals['_DESCRIBELOGSRESPONSE']._serialized_start=1444
-  _globals['_DESCRIBELOGSRESPONSE']._serialized_end=1515
-  _globals['_LISTLOGUSAGEREQUEST']._serialized_start=1517
-  _globals['_LISTLOGUSAGEREQUEST']._serialized_end=1553
-  _globals['_LOGUSAGE']._serialized_start=1556
-  _globals['_LOGUSAGE']._serialized_end=1949
-  _globals['_WALUSAGE']._serialized_start=1951
-  _globals['_WALUSAGE']._serialized_end=2023
-  _globals['_LOGGROWTH']._serialized_start=2025
-  _globals['_LOGGROWTH']._serialized_end=2096
-  _globals['_WALLIMITS']._serialized_start=2098
-  _globals['_WALLIMITS']._serialized_end=2174
-  _globals['_LISTLOGUSAGERESPONSE']._serialized_start=2177
-  _globals['_LISTLOGUSAGERESPONSE']._serialized_end=2312
-  _globals['_COPYSEGMENTREQUEST']._serialized_start=2314
-  _globals['_COPYSEGMENTREQUEST']._serialized_end=2419
-  _globals['_COPYRESULT']._serialized_start=2422
-  _globals['_COPYRESULT']._serialized_end=2558
-  _globals['_COPYSEGMENTRESPONSE']._serialized_start=2560
-  _globals['_COPYSEGMENTRESPONSE']._serialized_end=2664
-  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_start=2667
-  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_end=2943
-  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_start=2945
-  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_end=3003
-  _globals['_ROLLSEGMENTREQUEST']._serialized_start=3005
-  _globals['_ROLLSEGMENTREQUEST']._serialized_end=3112
-  _globals['_ROLLSEGMENTRESPONSE']._serialized_start=3114
-  _globals['_ROLLSEGMENTRESPONSE']._serialized_end=3163
-  _globals['_REPORTWALREFERENCESREQUEST']._serialized_start=3165
-  _globals['_REPORTWALREFERENCESREQUEST']._serialized_end=3250
-  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_start=3252
-  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_end=3327
-  _globals['_LISTPRODUCERSBEHINDREQUEST']._serialized_start=3329
-  _globals['_LISTPRODUCERSBEHINDREQUEST']._serialized_end=3357
-  _globals['_LISTPRODUCERSBEHINDRESPONSE']._serialized_start=3359
-  _globals['_LISTPRODUCERSBEHINDRESPONSE']._serialized_end=3442
-  _globals['_PRODUCERBEHIND']._serialized_start=3445
-  _globals['_PRODUCERBEHIND']._serialized_end=3633
-  _globals['_BROKERLOGSERVICE']._serialized_start=3636
-  _globals['_BROKERLOGSERVICE']._serialized_end=4405
+  _globals['_DESCRIBELOG']._serialized_start=195
+  _globals['_DESCRIBELOG']._serialized_end=352
+  _globals['_DESCRIBELOGSREQUEST']._serialized_start=354
+  _globals['_DESCRIBELOGSREQUEST']._serialized_end=421
+  _globals['_ROLLEDSEGMENT']._serialized_start=424
+  _globals['_ROLLEDSEGMENT']._serialized_end=560
+  _globals['_LOGDESCRIPTION']._serialized_start=563
+  _globals['_LOGDESCRIPTION']._serialized_end=1220
+  _globals['_ACTIVESEGMENT']._serialized_start=1222
+  _globals['_ACTIVESEGMENT']._serialized_end=1349
+  _globals['_RETENTIONPREVIEW']._serialized_start=1351
+  _globals['_RETENTIONPREVIEW']._serialized_end=1474
+  _globals['_DESCRIBELOGSRESPONSE']._serialized_start=1476
+  _globals['_DESCRIBELOGSRESPONSE']._serialized_end=1547
+  _globals['_LISTLOGUSAGEREQUEST']._serialized_start=1549
+  _globals['_LISTLOGUSAGEREQUEST']._serialized_end=1585
+  _globals['_LOGUSAGE']._serialized_start=1588
+  _globals['_LOGUSAGE']._serialized_end=1981
+  _globals['_WALUSAGE']._serialized_start=1983
+  _globals['_WALUSAGE']._serialized_end=2055
+  _globals['_LOGGROWTH']._serialized_start=2057
+  _globals['_LOGGROWTH']._serialized_end=2128
+  _globals['_WALLIMITS']._serialized_start=2130
+  _globals['_WALLIMITS']._serialized_end=2206
+  _globals['_LISTLOGUSAGERESPONSE']._serialized_start=2209
+  _globals['_LISTLOGUSAGERESPONSE']._serialized_end=2344
+  _globals['_COPYSEGMENTREQUEST']._serialized_start=2346
+  _globals['_COPYSEGMENTREQUEST']._serialized_end=2451
+  _globals['_COPYRESULT']._serialized_start=2454
+  _globals['_COPYRESULT']._serialized_end=2590
+  _globals['_COPYSEGMENTRESPONSE']._serialized_start=2592
+  _globals['_COPYSEGMENTRESPONSE']._serialized_end=2696
+  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_start=2699
+  _globals['_UPDATEREMOTELOGOFFSETSREQUEST']._serialized_end=2975
+  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_start=2977
+  _globals['_UPDATEREMOTELOGOFFSETSRESPONSE']._serialized_end=3035
+  _globals['_ROLLSEGMENTREQUEST']._serialized_start=3037
+  _globals['_ROLLSEGMENTREQUEST']._serialized_end=3144
+  _globals['_ROLLSEGMENTRESPONSE']._serialized_start=3146
+  _globals['_ROLLSEGMENTRESPONSE']._serialized_end=3195
+  _globals['_REPORTWALREFERENCESREQUEST']._serialized_start=3197
+  _globals['_REPORTWALREFERENCESREQUEST']._serialized_end=3282
+  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_start=3284
+  _globals['_REPORTWALREFERENCESRESPONSE']._serialized_end=3359
+  _globals['_LISTPRODUCERSBEHINDREQUEST']._serialized_start=3361
+  _globals['_LISTPRODUCERSBEHINDREQUEST']._serialized_end=3389
+  _globals['_LISTPRODUCERSBEHINDRESPONSE']._serialized_start=3391
+  _globals['_LISTPRODUCERSBEHINDRESPONSE']._serialized_end=3474
+  _globals['_PRODUCERBEHIND']._serialized_start=3477
+  _globals['_PRODUCERBEHIND']._serialized_end=3665
+  _globals['_LISTLEDOFFSETSREQUEST']._serialized_start=3667
+  _globals['_LISTLEDOFFSETSREQUEST']._serialized_end=3730
+  _globals['_LISTLEDOFFSETSRESPONSE']._serialized_start=3732
+  _globals['_LISTLEDOFFSETSRESPONSE']._serialized_end=3853
+  _globals['_LEDOFFSETS']._serialized_start=3855
+  _globals['_LEDOFFSETS']._serialized_end=3972
+  _globals['_FINDWALOFFSETSREQUEST']._serialized_start=3974
+  _globals['_FINDWALOFFSETSREQUEST']._serialized_end=4077
+  _globals['_FINDWALOFFSETSRESPONSE']._serialized_start=4079
+  _globals['_FINDWALOFFSETSRESPONSE']._serialized_end=4156
+  _globals['_ENDHANGINGTRANSACTIONSREQUEST']._serialized_start=4158
+  _globals['_ENDHANGINGTRANSACTIONSREQUEST']._serialized_end=4279
+  _globals['_ENDHANGINGTRANSACTIONSRESPONSE']._serialized_start=4281
+  _globals['_ENDHANGINGTRANSACTIONSRESPONSE']._serialized_end=4370
+  _globals['_BROKERLOGSERVICE']._serialized_start=4373
+  _globals['_BROKERLOGSERVICE']._serialized_end=5477
 # @@protoc_insertion_point(module_scope)

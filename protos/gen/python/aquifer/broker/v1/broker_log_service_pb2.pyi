@@ -3,6 +3,7 @@
 isort:skip_file
 The manager's access to a broker's local logs."""
 
+from aquifer.common.v1 import health_pb2 as _health_pb2
 from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import segment_pb2 as _segment_pb2
 from aquifer.common.v1 import wal_pb2 as _wal_pb2
@@ -903,3 +904,219 @@ class ProducerBehind(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProducerBehind: _TypeAlias = ProducerBehind  # noqa: Y015
+
+@_typing.final
+class ListLedOffsetsRequest(_message.Message):
+    """Selects partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    CLUSTER_VERSION_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Empty: all topics."""
+    cluster_version: _builtins.int
+    """The broker first waits briefly for this version of the cluster metadata."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        cluster_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLedOffsetsRequest: _TypeAlias = ListLedOffsetsRequest  # noqa: Y015
+
+@_typing.final
+class ListLedOffsetsResponse(_message.Message):
+    """A page of partitions, or of findings."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    FINDINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedOffsets]:
+        """Those that are served."""
+
+    @_builtins.property
+    def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
+        """What keeps consumers from reading."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___LedOffsets] | None = ...,
+        findings: _abc.Iterable[_health_pb2.Finding] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLedOffsetsResponse: _TypeAlias = ListLedOffsetsResponse  # noqa: Y015
+
+@_typing.final
+class LedOffsets(_message.Message):
+    """Where a leader reads a partition's records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    UNTIERED_OFFSET_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    log_start_offset: _builtins.int
+    """Log start offset."""
+    untiered_offset: _builtins.int
+    """Earlier records must be in remote segments."""
+    @_builtins.property
+    def lineage(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Each leader epoch below that offset, followed by its start offset. Empty for a coordinated partition, which has one lineage."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+        untiered_offset: _builtins.int = ...,
+        lineage: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage", "log_start_offset", b"log_start_offset", "partition", b"partition", "topic_id", b"topic_id", "untiered_offset", b"untiered_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LedOffsets: _TypeAlias = LedOffsets  # noqa: Y015
+
+@_typing.final
+class FindWalOffsetsRequest(_message.Message):
+    """Names WAL files."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of the files."""
+
+    def __init__(
+        self,
+        *,
+        topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindWalOffsetsRequest: _TypeAlias = FindWalOffsetsRequest  # noqa: Y015
+
+@_typing.final
+class FindWalOffsetsResponse(_message.Message):
+    """What their loss costs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GAPS_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """In order."""
+
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If the request names none: the oldest 20,000 files that the partition needs."""
+
+    def __init__(
+        self,
+        *,
+        gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "gaps", b"gaps"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindWalOffsetsResponse: _TypeAlias = FindWalOffsetsResponse  # noqa: Y015
+
+@_typing.final
+class EndHangingTransactionsRequest(_message.Message):
+    """An operator's decision."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
+    """Producer id."""
+    commit: _builtins.bool
+    """False aborts."""
+    topic: _builtins.str
+    """Empty: all topics."""
+    partition: _builtins.int
+    """Unset: all partitions."""
+    def __init__(
+        self,
+        *,
+        producer_id: _builtins.int = ...,
+        commit: _builtins.bool = ...,
+        topic: _builtins.str = ...,
+        partition: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_partition", b"_partition", "commit", b"commit", "partition", b"partition", "producer_id", b"producer_id", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__partition: _TypeAlias = _typing.Literal["partition"]  # noqa: Y015
+    _WhichOneofArgType__partition: _TypeAlias = _typing.Literal["_partition", b"_partition"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__partition) -> _WhichOneofReturnType__partition | None: ...
+
+Global___EndHangingTransactionsRequest: _TypeAlias = EndHangingTransactionsRequest  # noqa: Y015
+
+@_typing.final
+class EndHangingTransactionsResponse(_message.Message):
+    """What was ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
+        """Each got a marker."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[_partition_pb2.TopicIdPartition] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndHangingTransactionsResponse: _TypeAlias = EndHangingTransactionsResponse  # noqa: Y015

@@ -78,6 +78,21 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
                 _registered_method=True)
+        self.ListLedOffsets = channel.unary_stream(
+                '/aquifer.broker.v1.BrokerLogService/ListLedOffsets',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsResponse.FromString,
+                _registered_method=True)
+        self.FindWalOffsets = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/FindWalOffsets',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsResponse.FromString,
+                _registered_method=True)
+        self.EndHangingTransactions = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/EndHangingTransactions',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsResponse.FromString,
+                _registered_method=True)
 
 
 class BrokerLogServiceServicer:
@@ -160,6 +175,35 @@ class BrokerLogServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListLedOffsets(self, request, context):
+        """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FindWalOffsets(self, request, context):
+        """Returns the offsets that a led partition can read only from certain WAL files.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndHangingTransactions(self, request, context):
+        """Writes the markers of a producer's hanging transactions in the partitions that this broker leads. Idempotent.
+
+        Errors:
+        * `UNAVAILABLE`: a marker was not written.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BrokerLogServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -197,6 +241,21 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     servicer.ListProducersBehind,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.SerializeToString,
+            ),
+            'ListLedOffsets': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListLedOffsets,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsResponse.SerializeToString,
+            ),
+            'FindWalOffsets': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindWalOffsets,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsResponse.SerializeToString,
+            ),
+            'EndHangingTransactions': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndHangingTransactions,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -397,6 +456,87 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/ListProducersBehind',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListLedOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListLedOffsets',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindWalOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/FindWalOffsets',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.FindWalOffsetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndHangingTransactions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/EndHangingTransactions',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.EndHangingTransactionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

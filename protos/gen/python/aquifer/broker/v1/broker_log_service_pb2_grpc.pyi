@@ -82,6 +82,23 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListLedOffsets: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLedOffsetsRequest, _broker_log_service_pb2.ListLedOffsetsResponse]
+    """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
+
+    Errors: none beyond the service's.
+    """
+    FindWalOffsets: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.FindWalOffsetsRequest, _broker_log_service_pb2.FindWalOffsetsResponse]
+    """Returns the offsets that a led partition can read only from certain WAL files.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
+    """
+    EndHangingTransactions: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.EndHangingTransactionsRequest, _broker_log_service_pb2.EndHangingTransactionsResponse]
+    """Writes the markers of a producer's hanging transactions in the partitions that this broker leads. Idempotent.
+
+    Errors:
+    * `UNAVAILABLE`: a marker was not written.
+    """
 
 @_typing.type_check_only
 class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
@@ -136,6 +153,23 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
 
     Errors: only the common ones.
+    """
+    ListLedOffsets: _aio.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLedOffsetsRequest, _broker_log_service_pb2.ListLedOffsetsResponse]  # type: ignore[assignment]
+    """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
+
+    Errors: none beyond the service's.
+    """
+    FindWalOffsets: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.FindWalOffsetsRequest, _broker_log_service_pb2.FindWalOffsetsResponse]  # type: ignore[assignment]
+    """Returns the offsets that a led partition can read only from certain WAL files.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
+    """
+    EndHangingTransactions: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.EndHangingTransactionsRequest, _broker_log_service_pb2.EndHangingTransactionsResponse]  # type: ignore[assignment]
+    """Writes the markers of a producer's hanging transactions in the partitions that this broker leads. Idempotent.
+
+    Errors:
+    * `UNAVAILABLE`: a marker was not written.
     """
 
 class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -230,6 +264,41 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListLedOffsets(
+        self,
+        request: _broker_log_service_pb2.ListLedOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.ListLedOffsetsResponse], _abc.AsyncIterator[_broker_log_service_pb2.ListLedOffsetsResponse]]:
+        """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def FindWalOffsets(
+        self,
+        request: _broker_log_service_pb2.FindWalOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.FindWalOffsetsResponse, _abc.Awaitable[_broker_log_service_pb2.FindWalOffsetsResponse]]:
+        """Returns the offsets that a led partition can read only from certain WAL files.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
+        """
+
+    @_abc_1.abstractmethod
+    def EndHangingTransactions(
+        self,
+        request: _broker_log_service_pb2.EndHangingTransactionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.EndHangingTransactionsResponse, _abc.Awaitable[_broker_log_service_pb2.EndHangingTransactionsResponse]]:
+        """Writes the markers of a producer's hanging transactions in the partitions that this broker leads. Idempotent.
+
+        Errors:
+        * `UNAVAILABLE`: a marker was not written.
         """
 
 def add_BrokerLogServiceServicer_to_server(servicer: BrokerLogServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -108,6 +108,8 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
     ERROR_REASON_DATABASE_OUTDATED: _ErrorReason.ValueType  # 42
     """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
+    ERROR_REASON_CLUSTER_MISMATCH: _ErrorReason.ValueType  # 43
+    """The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
     """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
@@ -200,4 +202,6 @@ ERROR_REASON_STORE_MISMATCH: ErrorReason.ValueType  # 41
 """Storage is configured with another bucket or prefix than the one metadata describes. Correct its settings."""
 ERROR_REASON_DATABASE_OUTDATED: ErrorReason.ValueType  # 42
 """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
+ERROR_REASON_CLUSTER_MISMATCH: ErrorReason.ValueType  # 43
+"""The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

@@ -1284,6 +1284,7 @@ class RunTaskRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _builtins.int
     HEAL_FIELD_NUMBER: _builtins.int
     SHALLOW_FIELD_NUMBER: _builtins.int
+    DISCARD_LOST_FIELD_NUMBER: _builtins.int
     type: Global___TaskType.ValueType
     """Which task."""
     dry_run: _builtins.bool
@@ -1292,6 +1293,8 @@ class RunTaskRequest(_message.Message):
     """For scrubs: remove proven orphans, and copy missing segments again while a broker has them locally."""
     shallow: _builtins.bool
     """For scrubs: check existence only, without reading data."""
+    discard_lost: _builtins.bool
+    """With `heal`: also replace corrupt segments, and delete the missing and corrupt ones that the leader cannot copy again."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -1304,10 +1307,11 @@ class RunTaskRequest(_message.Message):
         dry_run: _builtins.bool = ...,
         heal: _builtins.bool = ...,
         shallow: _builtins.bool = ...,
+        discard_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "heal", b"heal", "shallow", b"shallow", "topic_id_partition", b"topic_id_partition", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["discard_lost", b"discard_lost", "dry_run", b"dry_run", "heal", b"heal", "shallow", b"shallow", "topic_id_partition", b"topic_id_partition", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

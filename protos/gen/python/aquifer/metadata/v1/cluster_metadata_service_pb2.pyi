@@ -3,6 +3,7 @@
 isort:skip_file
 Cluster state of Aquifer's brokers, which Apache Kafka keeps in KRaft."""
 
+from aquifer.common.v1 import health_pb2 as _health_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -302,6 +303,7 @@ class Topic(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -314,6 +316,10 @@ class Topic(_message.Message):
     def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Explicitly set configs, without defaults."""
 
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """Recorded losses, by partition and offset. Consumers skip them."""
+
     def __init__(
         self,
         *,
@@ -321,10 +327,11 @@ class Topic(_message.Message):
         name: _builtins.str = ...,
         partitions: _abc.Iterable[Global___Partition] | None = ...,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gaps", b"gaps", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1408,6 +1415,7 @@ class ClusterSnapshot(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     BROKER_CONFIGS_FIELD_NUMBER: _builtins.int
     REMOVED_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id in Kafka's 22-character form."""
     removed_broker_epoch: _builtins.int
@@ -1424,6 +1432,10 @@ class ClusterSnapshot(_message.Message):
     def broker_configs(self) -> _containers.MessageMap[_builtins.str, Global___BrokerConfigs]:
         """Broker configs by decimal broker id; the empty key holds the cluster-wide defaults."""
 
+    @_builtins.property
+    def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterDefault]:
+        """The defaults that decide when records are deleted."""
+
     def __init__(
         self,
         *,
@@ -1432,10 +1444,11 @@ class ClusterSnapshot(_message.Message):
         topics: _abc.Iterable[Global___Topic] | None = ...,
         broker_configs: _abc.Mapping[_builtins.str, Global___BrokerConfigs] | None = ...,
         removed_broker_epoch: _builtins.int = ...,
+        defaults: _abc.Iterable[Global___ClusterDefault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "cluster_id", b"cluster_id", "removed_broker_epoch", b"removed_broker_epoch", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "cluster_id", b"cluster_id", "defaults", b"defaults", "removed_broker_epoch", b"removed_broker_epoch", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1516,6 +1529,7 @@ class ClusterDelta(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     BROKER_CONFIGS_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Brokers that changed."""
@@ -1532,6 +1546,10 @@ class ClusterDelta(_message.Message):
     def broker_configs(self) -> _containers.MessageMap[_builtins.str, Global___BrokerConfigs]:
         """Settings of brokers that changed."""
 
+    @_builtins.property
+    def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterDefault]:
+        """All defaults that decide when records are deleted, changed or not."""
+
     def __init__(
         self,
         *,
@@ -1539,10 +1557,11 @@ class ClusterDelta(_message.Message):
         topics: _abc.Iterable[Global___Topic] | None = ...,
         deleted_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         broker_configs: _abc.Mapping[_builtins.str, Global___BrokerConfigs] | None = ...,
+        defaults: _abc.Iterable[Global___ClusterDefault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "deleted_topic_ids", b"deleted_topic_ids", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "defaults", b"defaults", "deleted_topic_ids", b"deleted_topic_ids", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1562,6 +1581,7 @@ class WatchClusterMetadataResponse(_message.Message):
     WAL_FLOOR_FIELD_NUMBER: _builtins.int
     DATABASE_POSITION_FIELD_NUMBER: _builtins.int
     FRAGMENT_FIELD_NUMBER: _builtins.int
+    CLUSTER_IDENTITY_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version after this message; strictly increasing."""
     continues: _builtins.bool
@@ -1578,6 +1598,8 @@ class WatchClusterMetadataResponse(_message.Message):
     """A slice of an encoded part that is too large for one message. Concatenate consecutive slices, and merge the result as a
     part. Never in the first or last message of a change.
     """
+    cluster_identity: _builtins.str
+    """As the trailer `aquifer-cluster` of a unary response."""
     @_builtins.property
     def snapshot(self) -> Global___ClusterSnapshot:
         """Replaces the receiver's state."""
@@ -1597,10 +1619,11 @@ class WatchClusterMetadataResponse(_message.Message):
         wal_floor: _builtins.int | None = ...,
         database_position: _builtins.str = ...,
         fragment: _builtins.bytes = ...,
+        cluster_identity: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "wal_floor", b"wal_floor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "fragment", b"fragment", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "cluster_identity", b"cluster_identity", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "fragment", b"fragment", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wal_floor: _TypeAlias = _typing.Literal["wal_floor"]  # noqa: Y015
     _WhichOneofArgType__wal_floor: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor"]  # noqa: Y015
@@ -2732,3 +2755,37 @@ class ReportClockResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportClockResponse: _TypeAlias = ReportClockResponse  # noqa: Y015
+
+@_typing.final
+class ClusterDefault(_message.Message):
+    """The cluster's default of a topic config that deletes records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    DISPUTE_FIELD_NUMBER: _builtins.int
+    IS_CHANGING_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    """Name of the topic config."""
+    value: _builtins.str
+    """The value on which the brokers last agreed."""
+    dispute: _builtins.str
+    """Which brokers have another one. Unless it is empty, topics that rely on the default delete nothing."""
+    is_changing: _builtins.bool
+    """The dispute will end by itself, because every broker states the same new value."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        dispute: _builtins.str = ...,
+        is_changing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dispute", b"dispute", "is_changing", b"is_changing", "key", b"key", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterDefault: _TypeAlias = ClusterDefault  # noqa: Y015

@@ -3,6 +3,7 @@
 isort:skip_file
 Backup and recovery of the cluster metadata."""
 
+from aquifer.common.v1 import health_pb2 as _health_pb2
 from aquifer.metadata.v1 import journal_service_pb2 as _journal_service_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
@@ -116,19 +117,23 @@ class ExportManifestResponse(_message.Message):
 
     SEQUENCE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    JOURNAL_SEQUENCE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Sequence number to store it under."""
     data: _builtins.bytes
     """The next bytes."""
+    journal_sequence: _builtins.int
+    """Store the manifest only once the journal's mirror has this round, which covers the markers behind its group offsets. 0: at once."""
     def __init__(
         self,
         *,
         sequence: _builtins.int = ...,
         data: _builtins.bytes = ...,
+        journal_sequence: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "journal_sequence", b"journal_sequence", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -322,6 +327,8 @@ class KnownLog(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
     TIMESTAMP_TYPE_FIELD_NUMBER: _builtins.int
+    ACCEPTED_GAPS_FIELD_NUMBER: _builtins.int
+    DECISIONS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -334,6 +341,14 @@ class KnownLog(_message.Message):
     """The mirror has reached it."""
     timestamp_type: _builtins.str
     """The topic's `message.timestamp.type`; empty if it sets none."""
+    @_builtins.property
+    def accepted_gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """Losses that an operator has accepted."""
+
+    @_builtins.property
+    def decisions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Decision]:
+        """Decided transactions whose markers the log may lack."""
+
     def __init__(
         self,
         *,
@@ -343,10 +358,12 @@ class KnownLog(_message.Message):
         log_start_offset: _builtins.int = ...,
         end_offset: _builtins.int = ...,
         timestamp_type: _builtins.str = ...,
+        accepted_gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        decisions: _abc.Iterable[Global___Decision] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -406,6 +423,7 @@ class RestoredLog(_message.Message):
     TOPIC_FIELD_NUMBER: _builtins.int
     REWIND_OFFSET_FIELD_NUMBER: _builtins.int
     PRODUCERS_POSITION_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name."""
     rewind_offset: _builtins.int
@@ -416,6 +434,10 @@ class RestoredLog(_message.Message):
     def log(self) -> _journal_service_pb2.CoordinatedLog:
         """Its state."""
 
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """The losses that the rebuild has found."""
+
     def __init__(
         self,
         *,
@@ -423,10 +445,11 @@ class RestoredLog(_message.Message):
         topic: _builtins.str = ...,
         rewind_offset: _builtins.int = ...,
         producers_position: _builtins.int = ...,
+        gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["log", b"log"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["log", b"log", "producers_position", b"producers_position", "rewind_offset", b"rewind_offset", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gaps", b"gaps", "log", b"log", "producers_position", b"producers_position", "rewind_offset", b"rewind_offset", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -618,3 +641,37 @@ class ReportLocalLogsInPartsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportLocalLogsInPartsResponse: _TypeAlias = ReportLocalLogsInPartsResponse  # noqa: Y015
+
+@_typing.final
+class Decision(_message.Message):
+    """The outcome of the transaction that a producer has open in a log, unless the log has a marker of this coordinator epoch or a later one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCER_ID_FIELD_NUMBER: _builtins.int
+    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
+    COORDINATOR_EPOCH_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
+    producer_id: _builtins.int
+    """Producer id."""
+    producer_epoch: _builtins.int
+    """The producer epoch in the transaction's batches."""
+    coordinator_epoch: _builtins.int
+    """Coordinator epoch."""
+    committed: _builtins.bool
+    """False: aborted."""
+    def __init__(
+        self,
+        *,
+        producer_id: _builtins.int = ...,
+        producer_epoch: _builtins.int = ...,
+        coordinator_epoch: _builtins.int = ...,
+        committed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "coordinator_epoch", b"coordinator_epoch", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Decision: _TypeAlias = Decision  # noqa: Y015

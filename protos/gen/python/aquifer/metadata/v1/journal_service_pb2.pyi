@@ -289,22 +289,26 @@ class ClaimShardsRequest(_message.Message):
     OWNER_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    IMPEDIMENT_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
     """Chosen at random by each process."""
     address: _builtins.str
     """Where brokers reach it."""
     problem: _builtins.str
     """Why it cannot serve its shards, or a part of them; usually empty."""
+    impediment: _builtins.str
+    """Why this process cannot work; usually empty. It then gets and renews no lease while another coordinator can."""
     def __init__(
         self,
         *,
         owner: _builtins.str = ...,
         address: _builtins.str = ...,
         problem: _builtins.str = ...,
+        impediment: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "owner", b"owner", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "impediment", b"impediment", "owner", b"owner", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

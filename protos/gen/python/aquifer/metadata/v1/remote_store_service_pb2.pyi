@@ -176,6 +176,7 @@ class DescribeOwnerResponse(_message.Message):
     RUNNING_FIELD_NUMBER: _builtins.int
     HAS_TOPIC_FIELD_NUMBER: _builtins.int
     STORAGE_CLAIMS_FIELD_NUMBER: _builtins.int
+    IS_NEW_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     version: _builtins.int
@@ -186,6 +187,8 @@ class DescribeOwnerResponse(_message.Message):
     """The requested topic is a topic of the broker nodes."""
     storage_claims: _builtins.bool
     """The last restore left it to storage to claim the owner record."""
+    is_new: _builtins.bool
+    """The database was created empty, and `AdmitNewCluster` has not admitted it to its store yet."""
     def __init__(
         self,
         *,
@@ -194,10 +197,11 @@ class DescribeOwnerResponse(_message.Message):
         running: _builtins.bool = ...,
         has_topic: _builtins.bool = ...,
         storage_claims: _builtins.bool = ...,
+        is_new: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_topic", b"has_topic", "running", b"running", "storage_claims", b"storage_claims", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "has_topic", b"has_topic", "is_new", b"is_new", "running", b"running", "storage_claims", b"storage_claims", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -447,3 +451,46 @@ class ListRemoteUsageResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListRemoteUsageResponse: _TypeAlias = ListRemoteUsageResponse  # noqa: Y015
+
+@_typing.final
+class AdmitNewClusterRequest(_message.Message):
+    """Says what the store holds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    STORE_IS_USED_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """The database's cluster id. Nothing changes if it has another by now."""
+    store_is_used: _builtins.bool
+    """The store holds other clusters, and not this one. An operator admits the database by leaving it unset."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        store_is_used: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "store_is_used", b"store_is_used"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AdmitNewClusterRequest: _TypeAlias = AdmitNewClusterRequest  # noqa: Y015
+
+@_typing.final
+class AdmitNewClusterResponse(_message.Message):
+    """The decision is recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AdmitNewClusterResponse: _TypeAlias = AdmitNewClusterResponse  # noqa: Y015

@@ -73,6 +73,11 @@ class RemoteStoreServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.FromString,
                 _registered_method=True)
+        self.AdmitNewCluster = channel.unary_unary(
+                '/aquifer.metadata.v1.RemoteStoreService/AdmitNewCluster',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterResponse.FromString,
+                _registered_method=True)
 
 
 class RemoteStoreServiceServicer:
@@ -147,6 +152,16 @@ class RemoteStoreServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AdmitNewCluster(self, request, context):
+        """Decides whether a database that was created empty may start a new cluster. If the store holds other clusters, it probably replaces
+        a lost one, and is refused like an outdated database until it is rebuilt or admitted. Admission is final. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RemoteStoreServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -184,6 +199,11 @@ def add_RemoteStoreServiceServicer_to_server(servicer, server):
                     servicer.ListRemoteUsage,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.SerializeToString,
+            ),
+            'AdmitNewCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.AdmitNewCluster,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -379,6 +399,33 @@ class RemoteStoreService:
             '/aquifer.metadata.v1.RemoteStoreService/ListRemoteUsage',
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.ListRemoteUsageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AdmitNewCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.RemoteStoreService/AdmitNewCluster',
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_remote__store__service__pb2.AdmitNewClusterResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -74,6 +74,12 @@ class RemoteStoreServiceStub:
 
     Errors: none beyond the service's.
     """
+    AdmitNewCluster: _grpc.UnaryUnaryMultiCallable[_remote_store_service_pb2.AdmitNewClusterRequest, _remote_store_service_pb2.AdmitNewClusterResponse]
+    """Decides whether a database that was created empty may start a new cluster. If the store holds other clusters, it probably replaces
+    a lost one, and is refused like an outdated database until it is rebuilt or admitted. Admission is final. Idempotent.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
@@ -118,6 +124,12 @@ class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
     ListRemoteUsage: _aio.UnaryStreamMultiCallable[_remote_store_service_pb2.ListRemoteUsageRequest, _remote_store_service_pb2.ListRemoteUsageResponse]  # type: ignore[assignment]
     """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
     topic are not counted.
+
+    Errors: none beyond the service's.
+    """
+    AdmitNewCluster: _aio.UnaryUnaryMultiCallable[_remote_store_service_pb2.AdmitNewClusterRequest, _remote_store_service_pb2.AdmitNewClusterResponse]  # type: ignore[assignment]
+    """Decides whether a database that was created empty may start a new cluster. If the store holds other clusters, it probably replaces
+    a lost one, and is refused like an outdated database until it is rebuilt or admitted. Admission is final. Idempotent.
 
     Errors: none beyond the service's.
     """
@@ -204,6 +216,18 @@ class RemoteStoreServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_remote_store_service_pb2.ListRemoteUsageResponse], _abc.AsyncIterator[_remote_store_service_pb2.ListRemoteUsageResponse]]:
         """Totals the finished segments of the partitions that `ListRemotePartitions` lists. Segments whose metadata is in the metadata
         topic are not counted.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def AdmitNewCluster(
+        self,
+        request: _remote_store_service_pb2.AdmitNewClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_store_service_pb2.AdmitNewClusterResponse, _abc.Awaitable[_remote_store_service_pb2.AdmitNewClusterResponse]]:
+        """Decides whether a database that was created empty may start a new cluster. If the store holds other clusters, it probably replaces
+        a lost one, and is refused like an outdated database until it is rebuilt or admitted. Admission is final. Idempotent.
 
         Errors: none beyond the service's.
         """

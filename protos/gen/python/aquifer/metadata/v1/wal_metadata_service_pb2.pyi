@@ -495,9 +495,30 @@ class DescribeCoordinatorsResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ImpedimentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     TOPICS_WITHOUT_LOG_FIELD_NUMBER: _builtins.int
+    IMPEDIMENTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     @_builtins.property
@@ -508,16 +529,21 @@ class DescribeCoordinatorsResponse(_message.Message):
     def topics_without_log(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to five coordinated topics with a partition whose log is missing."""
 
+    @_builtins.property
+    def impediments(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By address, why a running coordinator cannot work."""
+
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
         addresses: _abc.Iterable[_builtins.str] | None = ...,
         topics_without_log: _abc.Iterable[_builtins.str] | None = ...,
+        impediments: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cluster_id", b"cluster_id", "topics_without_log", b"topics_without_log"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cluster_id", b"cluster_id", "impediments", b"impediments", "topics_without_log", b"topics_without_log"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

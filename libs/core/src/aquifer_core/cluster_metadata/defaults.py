@@ -1,0 +1,48 @@
+"""The defaults of topic configs that delete records. They belong to the cluster, although each broker's settings name them."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+DELETING_KEYS: Final = (
+    "cleanup.policy",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "remote.log.retention.bytes",
+    "remote.log.retention.minutes",
+    "retention.bytes",
+    "retention.ms",
+)
+_OF_COMPACTION: Final = ("delete.retention.ms", "min.compaction.lag.ms")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterDefault:
+    """See the message of this name. `value` is a `default_text`."""
+
+    key: str
+    value: str
+    dispute: str = ""
+    is_changing: bool = False
+
+
+def default_text(value: int | Iterable[str] | None) -> str:
+    """One spelling for equal values of these configs; empty for none."""
+    if isinstance(value, int):
+        return str(max(value, -1))
+    return ",".join(sorted(set(value or ())))
+
+
+def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDefault]) -> bool:
+    """Whether a default decides what a topic with these configs deletes."""
+    if key in configs or key == "cleanup.policy":
+        return key not in configs
+    if (
+        key.startswith("remote.")
+        and configs.get("remote.storage.enable", "").strip().lower() != "true"
+    ):
+        return False
+    policy = next((each.value for each in defaults if each.key == "cleanup.policy"), "delete")
+    return ("compact" if key in _OF_COMPACTION else "delete") in configs.get(
+        "cleanup.policy", policy
+    )

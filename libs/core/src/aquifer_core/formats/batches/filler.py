@@ -1,0 +1,26 @@
+"""The batch that stands for lost records."""
+
+from typing import Final
+
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.records import Record, encode_batch
+
+MAX_FILLED: Final = 2**30
+"""Offsets in one filler. Indexes hold offsets relative to their segment in 31 bits."""
+
+# Version 0 of an abort marker. It has no producer, so it ends no transaction.
+_KEY, _VALUE = bytes(4), bytes(6)
+
+
+def filler(offsets: range, leader_epoch: int) -> RecordBatch:
+    """A control batch for up to `MAX_FILLED` leading offsets. Unlike an empty batch, it takes every client past them."""
+    record = Record(offset=offsets[:MAX_FILLED][-1], timestamp_ms=-1, key=_KEY, value=_VALUE)
+    return RecordBatch(
+        encode_batch(
+            [record],
+            base_offset=offsets.start,
+            partition_leader_epoch=leader_epoch,
+            is_transactional=True,
+            is_control=True,
+        )
+    )

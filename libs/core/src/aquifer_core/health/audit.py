@@ -1,0 +1,98 @@
+"""Decides whether every offset of a partition is accounted for."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.ids import TopicIdPartition
+
+LOSSES: Final = frozenset({FindingCode.OFFSETS_MISSING, FindingCode.JOURNAL_DAMAGED})
+"""The findings of `audit_offsets`."""
+
+_NAMED_RANGES: Final = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OffsetEvidence:
+    """Where a partition's records are, according to metadata.
+
+    Attributes:
+        tiered: The offsets that readers look for in remote segments. Later ones are in the journal or on the leader.
+        segments: Leader epoch and offsets of finished segments, or of runs of them.
+        lineage: The leader's epochs with their start offsets. Segments count only within it; if it is empty, all do.
+        journaled: The offsets that readers look for in chunks of the journal, which keep their WAL files.
+        gaps: Those that are recorded.
+    """
+
+    tiered: range
+    segments: Sequence[tuple[int, range]] = ()
+    lineage: Sequence[tuple[int, int]] = ()
+    journaled: range = range(0)
+    chunks: Sequence[range] = ()
+    gaps: Sequence[Gap] = ()
+
+
+class Unaccounted(NamedTuple):
+    """The offsets that fail the audit.
+
+    Attributes:
+        lost: Nothing holds them, and no operator has accepted that.
+        unjournaled: The database lacks their entries, which the mirror may still have.
+    """
+
+    lost: Sequence[range]
+    unjournaled: Sequence[range]
+
+    def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
+        """None if every offset is accounted for."""
+        name = f"{where.topic}-{where.partition}"
+        if self.lost:
+            yield FindingCode.OFFSETS_MISSING.found_in(
+                where,
+                f"offsets {ranges_text(self.lost)} of {name} are in no segment, journal or in-sync replica",
+                f"restore their objects (docs/recovery.md), or give them up with {accept_command(where.topic, where.partition)}",
+            )
+        if self.unjournaled:
+            yield FindingCode.JOURNAL_DAMAGED.found_in(
+                where,
+                f"the database lacks the journal entries of offsets {ranges_text(self.unjournaled)} of {name}",
+                "run `aquifer metadata rebuild` on an empty database",
+            )
+
+
+def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
+    """Takes time linear in the segments, if they are in order."""
+    accepted = [each.offsets for each in evidence.gaps if each.accepted]
+    reported = [each.offsets for each in evidence.gaps if not each.accepted]
+    holes = without([evidence.tiered], _in_lineage(evidence))
+    return Unaccounted(
+        without([*holes, *reported], accepted), without([evidence.journaled], evidence.chunks)
+    )
+
+
+def accept_command(topic: str, partition: int | None) -> str:
+    """The command that accepts the losses of a partition or a whole topic, between backticks."""
+    number = "" if partition is None else f" {partition}"
+    return f"`aquifer scrub --accept-loss {'-- ' * topic.startswith('-')}{topic}{number}`"
+
+
+def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:
+    """Readers find a segment by leader epoch and offset, so one that an unclean election gave up holds nothing for them."""
+    borders = pairwise([*evidence.lineage, (-1, evidence.tiered.stop)])
+    spans = {epoch: (start, end) for (epoch, start), (_, end) in borders}
+    for epoch, offsets in evidence.segments:
+        if not spans:
+            yield offsets
+        elif span := spans.get(epoch):
+            yield range(max(offsets.start, span[0]), min(offsets.stop, span[1]))
+
+
+def ranges_text(ranges: Sequence[range]) -> str:
+    """The first few, for a message."""
+    more = len(ranges) - _NAMED_RANGES
+    return ", ".join(map(offsets_text, ranges[:_NAMED_RANGES])) + (
+        f" and {more} more ranges" if more > 0 else ""
+    )

@@ -1,0 +1,116 @@
+"""The one form in which `aquifer status`, the console and the metrics learn what is wrong."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import islice
+from typing import Self
+
+from aquifer_core.ids import TopicIdPartition
+
+
+class Severity(StrEnum):
+    """An error means that something is not served, or that records are at risk. It makes `aquifer status` fail."""
+
+    ERROR = "error"
+    WARNING = "warning"
+
+
+class FindingCode(StrEnum):
+    """The kinds of findings, each with its usual severity and its meaning. A released code never changes."""
+
+    severity: Severity
+    meaning: str
+
+    def __new__(cls, code: str, severity: str = "", meaning: str = "") -> Self:
+        member = str.__new__(cls, code)
+        member._value_, member.severity, member.meaning = code, Severity(severity), meaning
+        return member
+
+    # fmt: off
+    SERVICE_DOWN = "service_down", "error", "A replica of a service does not serve. Start it, or see its log."
+    STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database. The finding has its remedy."
+    BROKER_DOWN = "broker_down", "error", "A registered broker has no lease, or does not respond. Start it, or drain and remove it."
+    CHECK_FAILED = "check_failed", "error", "Something could not be checked. Remove the cause, which is often another finding."
+    CHECK_SKIPPED = "check_skipped", "warning", "A process does not offer a check, for example until it is upgraded."
+    CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database. Correct the address."
+    CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s. Synchronize it."
+    DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket. Rebuild it."
+    DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits. Change it."
+    RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers. Repeat it, or start them."
+    EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered topics delete nothing until `aquifer metadata confirm --apply`."
+    OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica. Restore them, or accept the loss."
+    OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader found an object missing or corrupt in the last minute. Scrub the topic."
+    PARTITION_NOT_LOADED = "partition_not_loaded", "error", "A leader or home cannot load its partition. The finding has the cause."
+    PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering. Start the named brokers."
+    PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync. Start their brokers, or wait."
+    TRANSACTION_HANGING = "transaction_hanging", "error", "The outcome of a transaction is lost. Decide it with `aquifer transactions`."
+    DEFAULTS_DISPUTED = "defaults_disputed", "error", "Brokers disagree on a default that deletes records. Make them agree. A warning if no topic relies on it."
+    DEFAULTS_CHANGING = "defaults_changing", "warning", "Every broker states a new default, which takes effect within 30 s."
+    COORDINATOR_DOWN = "coordinator_down", "error", "No batch coordinator serves a shard. Start one, or see its log."
+    COORDINATOR_IMPAIRED = "coordinator_impaired", "warning", "A coordinator is down or cannot write the mirror. Repair it before a failover needs it."
+    SHARD_NOT_SERVED = "shard_not_served", "error", "The coordinator with the lease cannot serve all partitions. The finding has its reason."
+    JOURNAL_DAMAGED = "journal_damaged", "error", "The database lacks a part of the journal. Rebuild into an empty database."
+    CHECKPOINT_BEHIND = "checkpoint_behind", "warning", "A coordinator stores no checkpoints, so WAL files accumulate. See its log."
+    TIERING_FAILING = "tiering_failing", "warning", "Tasks of the manager fail. Ask `aquifer why`."
+    TIERING_PAUSED = "tiering_paused", "warning", "Local logs grow until `aquifer partitions resume`."
+    TIERING_OVERDUE = "tiering_overdue", "warning", "Records have waited over an hour to be tiered. Ask `aquifer why`."
+    WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual. `aquifer wal` says why."
+    MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish. Start its broker, or plan again."
+    PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads. The finding names the settings."
+    TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics. Delete it."
+    # fmt: on
+
+    def found(
+        self, subject: str, cause: str, remedy: str, partitions: Iterable[tuple[str, int]] = ()
+    ) -> "Finding":
+        """A finding of this kind."""
+        return Finding(
+            code=self.value,
+            severity=self.severity,
+            subject=subject,
+            cause=cause,
+            remedy=remedy,
+            partitions=tuple(islice(partitions, 5)),
+        )
+
+    def found_in(self, where: TopicIdPartition, cause: str, remedy: str) -> "Finding":
+        """A finding about one partition."""
+        return self.found(
+            f"{where.topic}-{where.partition}", cause, remedy, [(where.topic, where.partition)]
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """Something that needs an operator. Programs go by `code`, `severity` and `subject`; the wording may change.
+
+    Attributes:
+        code: A `FindingCode`, or one of a later release.
+        cause: A clause that can stand alone.
+        remedy: Commands are between backticks. Empty if the cause is a service's error, which includes its own.
+        partitions: The first few that it concerns, as topic and number.
+    """
+
+    code: str
+    severity: Severity
+    subject: str
+    cause: str
+    remedy: str
+    partitions: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def is_error(self) -> bool:
+        """Whether it makes `aquifer status` fail."""
+        return self.severity is Severity.ERROR
+
+    @property
+    def text(self) -> str:
+        """Cause and remedy in one line."""
+        separator = " " if self.cause.endswith(".") else "; "
+        return separator.join(filter(None, (self.cause, self.remedy)))
+
+
+def errors_first(findings: Iterable[Finding]) -> list[Finding]:
+    """Each once, and otherwise in order."""
+    return sorted(dict.fromkeys(findings), key=lambda each: not each.is_error)

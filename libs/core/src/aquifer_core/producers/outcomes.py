@@ -1,0 +1,50 @@
+"""What a segment says by itself about the transactions that are open at its end.
+
+A transaction index has an abort only in the segment with its marker, so a loss there would reveal the records in earlier ones.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
+
+
+class OpenAtEnd(NamedTuple):
+    """Each as the entry that hides its records in the segment. Those that commit are left out.
+
+    Attributes:
+        undecided: Their snapshot has no outcomes, like those of Apache Kafka.
+    """
+
+    aborted: tuple[AbortedTransaction, ...] = ()
+    undecided: tuple[AbortedTransaction, ...] = ()
+
+
+def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
+    """Reads the producer snapshot of the segment with this last offset.
+
+    Raises:
+        CorruptIndexError: It is corrupt.
+    """
+    found = defaultdict(list)
+    for each in decode_producers(snapshot):
+        if (first := each.entry.current_txn_first_offset) >= 0:
+            found[each.committed].append(
+                AbortedTransaction(
+                    producer_id=each.entry.producer_id,
+                    first_offset=first,
+                    last_offset=end_offset + 1,
+                    last_stable_offset=-1,
+                )
+            )
+    return OpenAtEnd(tuple(found[False]), tuple(found[None]))
+
+
+def distinct_transactions(entries: Iterable[AbortedTransaction]) -> list[AbortedTransaction]:
+    """The first entry of each transaction, by first offset."""
+    found: dict[tuple[int, int], AbortedTransaction] = {}
+    for each in entries:
+        found.setdefault((each.first_offset, each.producer_id), each)
+    return [found[key] for key in sorted(found)]

@@ -1,0 +1,78 @@
+"""Reads the audit's evidence, and the brokers' disputes, from the services' messages."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from operator import attrgetter
+
+from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
+from aquifer.metadata.v1.audit_service_pb2 import StoredOffsets
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
+from aquifer_core.cluster_metadata.defaults import relies_on
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.health.audit import OffsetEvidence
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+
+from aquifer_rpc.cluster_convert import default_from_pb
+from aquifer_rpc.convert.health import gap_from_pb
+
+
+def evidence_from_pb(
+    stored: StoredOffsets, led: LedOffsets | None, gaps: Sequence[Gap]
+) -> OffsetEvidence:
+    """Read `led` first: what a leader calls tiered is then in `stored`. Without it, only the database's own offsets are checked."""
+    runs, chunks = list(stored.segment_runs), list(stored.journal_runs)
+    segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3]), strict=True))
+    lineage = [] if led is None else list(led.lineage)
+    if stored.HasField("released_offset"):
+        start = max(stored.log_start_offset, 0 if led is None else led.log_start_offset)
+        untiered = max(start, stored.released_offset, 0 if led is None else led.untiered_offset)
+    elif led is not None:
+        start, untiered = led.log_start_offset, led.untiered_offset
+    else:
+        start = (
+            stored.log_start_offset
+            if stored.HasField("log_start_offset")
+            else min(runs[1::3], default=0)
+        )
+        untiered = max(runs[2::3], default=0)
+    return OffsetEvidence(
+        tiered=range(start, untiered),
+        segments=segments,
+        lineage=list(zip(lineage[::2], lineage[1::2], strict=True)),
+        journaled=range(untiered, stored.journal_end_offset),
+        chunks=list(map(range, chunks[::2], chunks[1::2])),
+        gaps=gaps,
+    )
+
+
+def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Sequence[Gap]]:
+    """By topic id and number, for the partitions that have any."""
+    found = defaultdict(list)
+    for topic in snapshot.topics:
+        for each in topic.gaps:
+            found[topic.topic_id, each.partition].append(gap_from_pb(each))
+    return found
+
+
+def default_findings(snapshot: ClusterSnapshot) -> Iterator[Finding]:
+    """One for each default on which the brokers do not agree."""
+    defaults = list(map(default_from_pb, snapshot.defaults))
+    for each in filter(attrgetter("dispute"), defaults):
+        cause = f"the default of {each.key} is {each.dispute}"
+        if each.is_changing:
+            yield FindingCode.DEFAULTS_CHANGING.found(
+                each.key, cause, "it changes for the cluster within 30 s"
+            )
+            continue
+        names = [
+            topic.name for topic in snapshot.topics if relies_on(each.key, topic.configs, defaults)
+        ]
+        finding = FindingCode.DEFAULTS_DISPUTED.found(
+            each.key,
+            f"{cause}, so topics that rely on it delete nothing"
+            + (f", such as {names[0]}" if names else ""),
+            f"state the same {TOPIC_DEFINITIONS[each.key].synonyms[0]} in every broker's settings, or set {each.key} on those topics",
+        )
+        yield finding if names else replace(finding, severity=Severity.WARNING)

@@ -1,0 +1,42 @@
+"""Findings and gaps."""
+
+from aquifer.common.v1 import health_pb2 as pb
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.health.findings import Finding, Severity
+
+
+def gap_to_pb(value: Gap) -> pb.Gap:
+    """A gap."""
+    return pb.Gap(**value._asdict())
+
+
+def gap_from_pb(message: pb.Gap) -> Gap:
+    """A gap."""
+    return Gap(message.partition, message.start_offset, message.end_offset, message.accepted)
+
+
+def finding_to_pb(value: Finding) -> pb.Finding:
+    """A finding, with the first of its partitions."""
+    message = pb.Finding(
+        code=value.code,
+        severity=value.severity,
+        subject=value.subject,
+        cause=value.cause,
+        remedy=value.remedy,
+    )
+    if value.partitions:
+        message.partition.topic, message.partition.partition = value.partitions[0]
+    return message
+
+
+def finding_from_pb(message: pb.Finding) -> Finding:
+    """A finding. An unknown severity counts as an error."""
+    where = message.partition
+    return Finding(
+        code=message.code,
+        severity=Severity.WARNING if message.severity == Severity.WARNING else Severity.ERROR,
+        subject=message.subject,
+        cause=message.cause,
+        remedy=message.remedy,
+        partitions=((where.topic, where.partition),) if where.topic else (),
+    )

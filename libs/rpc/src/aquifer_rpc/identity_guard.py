@@ -1,0 +1,96 @@
+"""Refuses callers that serve another cluster, or another database of this one."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from typing import Final, TypeVar
+
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import DescribeClocksRequest
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER, cluster_of, mismatch
+from aquifer_core.errors import AquiferError
+from aquifer_core.runtime.gathered import RequestBatcher
+
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.request_context import despite_outdated_database, untraced
+from aquifer_rpc.server.guard import GuardedCall
+
+T = TypeVar("T")
+
+_REFRESH_S: Final = 2.0
+_REMEMBERED: Final = 1000
+_MAX_WAITING: Final = 100_000
+
+
+async def refresh_identity(source: Channel) -> None:
+    """Has a channel learn the identity of its database as it is now. Every role may make this call."""
+    with despite_outdated_database(), untraced():
+        method = ClusterMetadataServiceStub(source).DescribeClocks
+        await call_unary(method, DescribeClocksRequest(), retry=False)
+
+
+class IdentityGuard:
+    """Implements `CallGuard`.
+
+    It admits callers without an identity, such as earlier releases. It also admits all until it has learned its own, because reads
+    must outlast an outage of the metadata service.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        identity: ClusterIdentity,
+        refresh: Callable[[], Awaitable[None]] | None = None,
+        is_neighbour: Callable[[str], Awaitable[bool]] | None = None,
+    ) -> None:
+        """Initialize.
+
+        Args:
+            service: Its name in errors.
+            refresh: Updates the identity, which a rebuild may have changed. It runs before the first call with each identity.
+            is_neighbour: Whether another cluster, given by its digest, may use the service too.
+        """
+        self._service = service
+        self._identity = identity
+        self._refresh = refresh
+        self._is_neighbour = is_neighbour
+        # For each identity that was admitted, what the own one was then.
+        self._admitted: dict[str, str] = {}
+        self._refreshes: RequestBatcher[None, None] = RequestBatcher(
+            self._try_refresh, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False
+        )
+
+    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+        await self._admit(call)
+        return await handle()
+
+    async def stream(
+        self, call: GuardedCall, responses: AsyncGenerator[T, None]
+    ) -> AsyncGenerator[T, None]:
+        async with aclosing(responses):
+            await self._admit(call)
+            async for response in responses:
+                yield response
+
+    async def _admit(self, call: GuardedCall) -> None:
+        callers = call.headers().get(IDENTITY_HEADER)
+        if not callers or self._admitted.get(callers) == self._identity.text:
+            return
+        await self._refreshes.answer(None)
+        own, cluster = self._identity.text, cluster_of(callers)
+        if own not in ("", callers) and not (
+            cluster != cluster_of(own) and self._is_neighbour and await self._is_neighbour(cluster)
+        ):
+            raise mismatch(self._service, own, callers)
+        if len(self._admitted) >= _REMEMBERED:
+            self._admitted.clear()
+        self._admitted[callers] = own
+
+    async def _try_refresh(self, callers: Sequence[None]) -> Sequence[None]:
+        if self._refresh is not None:
+            with suppress(AquiferError, TimeoutError):
+                async with asyncio.timeout(_REFRESH_S):
+                    await self._refresh()
+        return callers

@@ -1,0 +1,43 @@
+"""The gauge of findings."""
+
+import weakref
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from opentelemetry import metrics
+from opentelemetry.metrics import CallbackOptions, Observation
+
+from aquifer_rpc.telemetry import semconv
+
+_GAUGES: Final["weakref.WeakSet[FindingsGauge]"] = weakref.WeakSet()
+
+
+class FindingsGauge:
+    """Reports the last counts for as long as it exists. A kind that has occurred stays, at 0, so that its alert ends at once."""
+
+    def __init__(self) -> None:
+        self.counts = {(FindingCode.OFFSETS_MISSING.value, Severity.ERROR): 0}
+        _GAUGES.add(self)
+
+    def record(self, findings: Iterable[Finding]) -> None:
+        """Takes all current findings."""
+        self.counts = dict.fromkeys(self.counts, 0) | Counter(
+            (each.code, each.severity) for each in findings
+        )
+
+
+def _observe(_options: CallbackOptions) -> list[Observation]:
+    return [
+        Observation(
+            count, {semconv.FINDING_CODE.key: code, semconv.FINDING_SEVERITY.key: severity.value}
+        )
+        for gauge in list(_GAUGES)
+        for (code, severity), count in gauge.counts.items()
+    ]
+
+
+metrics.get_meter("aquifer_rpc").create_observable_gauge(
+    **semconv.HEALTH_FINDINGS.arguments, callbacks=[_observe]
+)
