@@ -22,7 +22,7 @@ class Site:
     def __init__(self, records, *, running, version=7):
         self.state = OwnerState(cluster_id="c", version=version, running=running)
         self.now_s = 0.0
-        self.process = ClusterOwner(records, self, self, interval_s=5)
+        self.process = ClusterOwner(records, self, self, interval_s=5, clusters=None)
         self.takeover = Takeover(records, self, owner=self.process)
 
     def monotonic_s(self):

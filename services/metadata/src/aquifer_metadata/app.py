@@ -9,6 +9,7 @@ import structlog
 from aquifer.metadata.v1.access_control_service_pb2_grpc import (
     add_AccessControlServiceServicer_to_server,
 )
+from aquifer.metadata.v1.audit_service_pb2_grpc import add_AuditServiceServicer_to_server
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
     add_ClusterMetadataServiceServicer_to_server,
 )
@@ -45,6 +46,7 @@ from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
+from aquifer_metadata.adapters.postgres.cluster.defaults import change_due_defaults
 from aquifer_metadata.adapters.postgres.cluster.group_lag import SqlGroupLagStore
 from aquifer_metadata.adapters.postgres.cluster.group_states import SqlGroupStateStore
 from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
@@ -63,6 +65,7 @@ from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
+from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
@@ -74,6 +77,7 @@ from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
+from aquifer_metadata.servicer.audit_servicer import AuditServicer
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
@@ -169,6 +173,14 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             database, signal, max_partitions=settings.cluster.max_partitions_per_topic
         )
         server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
+        server.add(
+            add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal))
+        )
+        await stack.enter_async_context(
+            SupervisedLoop(
+                "cluster defaults", partial(change_due_defaults, database, signal), interval_s=2.0
+            )
+        )
         metadata_topic = SqlMetadataTopicStore(
             database, signal, _topic_defaults(settings), SystemClock()
         )

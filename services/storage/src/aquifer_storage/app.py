@@ -20,7 +20,9 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
-from aquifer_rpc.channel import connect
+from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from pydantic import SecretStr
@@ -52,6 +54,7 @@ from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ownership.read_only_store import ReadOnlyObjectStore
 from aquifer_storage.domain.ownership.records import OwnerRecords
+from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 from aquifer_storage.domain.ownership.takeover import Takeover
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
@@ -93,13 +96,20 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             await ring.check()
             probes["key ring"] = ring.check
         limits = await work_limits(settings, stack)
-        metadata = await metadata_view(settings, stack)
+        cluster = ClusterIdentity()
+        source = await metadata_channel(settings, stack, cluster)
+        metadata = None if source is None else GrpcMetadataView(source)
+        clusters = StoredClusters(objects, settings.key_prefix)
         records = OwnerRecords(objects, settings.key_prefix)
         identity = owner = None
         if metadata is not None:
             if not settings.read_only:
                 owner = ClusterOwner(
-                    records, metadata, SystemClock(), interval_s=settings.metadata.interval_s
+                    records,
+                    metadata,
+                    SystemClock(),
+                    interval_s=settings.metadata.interval_s,
+                    clusters=clusters,
                 )
             keys = ObjectKeys(settings.key_prefix)
             identity = StoreIdentity(
@@ -135,6 +145,11 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             name="storage",
             probes=probes,
             decoders={_COPY: decode_copy_message, PUT_WAL_FILE: decode_put_message},
+            guard=IdentityGuard(
+                "storage service", cluster, partial(_learn_cluster, source, identity), clusters.has
+            )
+            if source and identity
+            else None,
         )
         server.add(
             add_RemoteStorageServiceServicer_to_server,
@@ -222,13 +237,28 @@ def store_location(settings: StorageSettings) -> str:
     return f"s3://{settings.s3.bucket}/{settings.key_prefix}"
 
 
-async def metadata_view(settings: StorageSettings, stack: AsyncExitStack) -> MetadataView | None:
+async def metadata_channel(
+    settings: StorageSettings, stack: AsyncExitStack, cluster: ClusterIdentity
+) -> Channel | None:
     """The metadata service, if one is configured."""
     if not settings.metadata.endpoints:
         logger.warning("store_not_verified", remedy="set AQUIFER_STORAGE_METADATA__ENDPOINTS")
         return None
-    channel = connect(settings.metadata.endpoints, settings=settings.metadata.client)
-    return GrpcMetadataView(await stack.enter_async_context(channel))
+    channel = connect(
+        settings.metadata.endpoints,
+        settings=settings.metadata.client,
+        identity=cluster,
+        is_source=True,
+    )
+    return await stack.enter_async_context(channel)
+
+
+async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
+    """A database that has just been replaced is compared with the store before its first caller is served."""
+    await refresh_identity(source)
+    if store.owner is not None:
+        await store.require_store()
+        await store.owner.refresh()
 
 
 async def refuse_wrong_store(identity: StoreIdentity) -> None:

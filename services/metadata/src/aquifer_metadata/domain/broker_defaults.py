@@ -36,6 +36,14 @@ class BrokerDefaults:
             dynamic: Dynamic properties by decimal broker id; the empty key applies to all.
         """
         shared = dynamic.get("", {})
+        self.stated = {
+            broker_id: _parsed(None, properties, shared, dynamic.get(str(broker_id), {}))
+            for broker_id, properties in sorted(static.items())
+            if properties is not None
+        }
+        """For each broker that sends its file, the defaults that its settings name."""
+        self.shared = _parsed(None, shared)
+        """Those that the dynamic settings of all brokers name."""
         # The first broker stands for all that have the same defaults.
         self._defaults = {} if static else {"all brokers": _parsed(None, shared)}
         for broker_id, properties in sorted(static.items()):

@@ -42,6 +42,10 @@ class RemoteStore(Protocol):
         """The cluster's identity, and whether it has this topic."""
         ...
 
+    async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
+        """See `AdmitNewCluster`."""
+        ...
+
     async def sample_wal_files(self) -> tuple[str, list[str]]:
         """The cluster id and the names of the newest pinned WAL files."""
         ...

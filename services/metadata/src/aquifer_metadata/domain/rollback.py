@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 import structlog
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY, DatabasePosition
+from aquifer_core.cluster_metadata.identity import USED_STORE, identity_of, mismatch
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -38,6 +39,7 @@ class History:
         rebuilt_through: Positions up to this number were replaced by a rebuild.
         covers_cluster: No broker, topic or config has changed since `newest`.
         connections: `PositionStore.connections` at the time of the query.
+        is_refused: It is outdated because it is empty beside a used store.
     """
 
     cluster: str
@@ -47,6 +49,12 @@ class History:
     rebuilt_through: int
     covers_cluster: bool
     connections: int | None
+    is_refused: bool = False
+
+    @property
+    def problem(self) -> str:
+        """Why an outdated database is not served."""
+        return USED_STORE if self.is_refused else OUTDATED
 
     def contains(self, position: DatabasePosition) -> bool:
         """Whether the database has this position, provided that its writer was requested."""
@@ -86,6 +94,7 @@ class RollbackDetector:
         self._history: History | None = None
         self._foreign: tuple[DatabasePosition, str, float] | None = None
         self.position: DatabasePosition | None = None
+        self.identity = ""
         self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
             self._read, most_at_once=2, most_together=_MAX_BATCH, is_of_one=lambda _: False
         )
@@ -106,7 +115,14 @@ class RollbackDetector:
                 self._foreign = seen, caller, self._clock.monotonic_s()
                 raise _refusal(_FOREIGN.format(caller=caller))
         if history.outdated:
-            raise _refusal(OUTDATED)
+            raise _refusal(history.problem)
+
+    async def require_identity(self, callers: str) -> None:
+        """Raises CLUSTER_MISMATCH unless a caller has this database's identity, or none."""
+        if callers not in ("", self.identity):
+            await self.refresh()
+            if callers != self.identity:
+                raise mismatch("metadata service", self.identity, callers)
 
     async def cover_read(self) -> None:
         """Returns if what was just read came from a database that has not gone back. Usually without a query."""
@@ -129,7 +145,7 @@ class RollbackDetector:
         """As `refresh`, but raises if the database is outdated."""
         history = await self.refresh()
         if history.outdated:
-            raise _refusal(OUTDATED)
+            raise _refusal(history.problem)
         return history
 
     async def problem(self) -> str:
@@ -137,7 +153,7 @@ class RollbackDetector:
         foreign = self._foreign
         history = await self._reads.answer(foreign[0] if foreign else None)
         if history.outdated:
-            return OUTDATED
+            return history.problem
         if foreign is None or history.contains(foreign[0]):
             return ""
         is_recent = self._clock.monotonic_s() - foreign[2] < _FOREIGN_REPORTED_S
@@ -167,8 +183,9 @@ class RollbackDetector:
             await self._store.mark_outdated(max(lost))
             history = await self._store.history(writers)
         if history.outdated and not (self._history and self._history.outdated):
-            logger.critical("database_outdated", remedy=REBUILD_REMEDY)
+            logger.critical("database_outdated", remedy=history.problem)
         self._history = history
+        self.identity = identity_of(history.cluster, history.rebuilt_through)
         if not history.outdated:
             if self.position in seen and not history.contains(self.position):
                 # The database of another cluster. Its callers decide whether that is right.

@@ -1,6 +1,6 @@
 """The WAL catalog as the metadata service offers it."""
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -43,6 +43,7 @@ class Coordinators:
     cluster_id: str
     addresses: Sequence[str]
     topics_without_log: Sequence[str]
+    impediments: Mapping[str, str]
 
 
 class JournalInspection(Protocol):

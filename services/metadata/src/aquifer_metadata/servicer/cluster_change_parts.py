@@ -1,6 +1,7 @@
 """Changes of the cluster as messages of bounded size."""
 
 from collections.abc import Iterator, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -78,12 +79,12 @@ def _items(
 
 
 def _pieces(topic: TopicInfo, part_bytes: int, most: int) -> Iterator[pb.Topic]:
-    """Splits a large topic into pieces with the same id. Only the first has the configs."""
+    """Splits a large topic into pieces with the same id. Only the first has the configs and gaps."""
     whole = topic_to_pb(topic)
     if len(topic.partitions) <= most and whole.ByteSize() <= part_bytes:
         yield whole
         return
-    yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs)
+    yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs, gaps=whole.gaps)
     largest_bytes = max((each.ByteSize() for each in whole.partitions), default=0)
     most = max(1, min(most, part_bytes // (largest_bytes + 1)))
     for first in range(0, len(topic.partitions), most):
@@ -117,6 +118,7 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
         return pb.WatchClusterMetadataResponse(version=value.version)
     part = _next_part(value)
     part.wal_epoch = value.wal_epoch
+    _content_of(part).defaults.extend(pb.ClusterDefault(**asdict(each)) for each in value.defaults)
     if value.wal_floor >= 0:
         part.wal_floor = value.wal_floor
     if value.is_snapshot:

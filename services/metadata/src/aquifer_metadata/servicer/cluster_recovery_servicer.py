@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, spli
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.rounds import Head
 from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.journal_convert import chunk_from_pb, log_from_pb
 
 from aquifer_metadata.domain.recovery.ports import (
@@ -42,9 +43,13 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ExportManifest(
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
-        sequence, data = await self._store.export(request.cluster_id, request.stored_sequence)
+        sequence, data, journal_sequence = await self._store.export(
+            request.cluster_id, request.stored_sequence
+        )
         for part in split_manifest(data):
-            yield pb.ExportManifestResponse(sequence=sequence, data=part)
+            yield pb.ExportManifestResponse(
+                sequence=sequence, data=part, journal_sequence=journal_sequence
+            )
 
     async def RestoreCluster(
         self, request_iterator: AsyncIterator[pb.RestoreClusterRequest], context: object
@@ -86,6 +91,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                         each.topic,
                         each.rewind_offset,
                         each.producers_position,
+                        list(map(gap_from_pb, each.gaps)),
                     )
                     for each in request.logs
                 ],

@@ -10,6 +10,7 @@ from aquifer_core.cluster_metadata.database_position import (
     RECOVERY_HEADER,
     DatabasePosition,
 )
+from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
 from aquifer_rpc.server.guard import GuardedCall
 
@@ -21,7 +22,7 @@ _NO_NEW_POSITION: Final = (
     *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
     *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
-    *("ExpireTransactions", "ApplyWalReport"),
+    *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),
 )
@@ -33,9 +34,11 @@ _PART_OF_RECOVERY: Final = frozenset(
         *("ReportLocalLogs", "ReportLocalLogsInParts", "UnregisterBroker"),
         # The storage service must start for the rebuild.
         *("GetStoreBinding", "PutStoreBinding", "SampleSegments", "DescribeOwner"),
+        "AdmitNewCluster",
     }
 )
 
+_CHANGE_HISTORY: Final = frozenset({"RestoreCluster", "AdmitNewCluster"})
 _MAY_MARK_OUTDATED: Final = frozenset(
     {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest", "RequireRound"}
 )
@@ -51,17 +54,22 @@ class DatabaseGuard:
         self._detector = detector
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
-        if not await self._admit(call):
-            return await handle()
+        detector, is_admitted = self._detector, await self._admit(call)
         try:
             response = await handle()
         except AquiferError as error:
-            await self._cover_error(call, error)
+            if is_admitted:
+                await self._cover_error(call, error)
             raise
+        asks_identity = call.name == "DescribeClocks" and RECOVERY_HEADER in call.headers()
+        if asks_identity or call.name in _CHANGE_HISTORY:
+            await detector.refresh()
         is_change = not call.name.startswith(_NO_NEW_POSITION)
-        cover = self._detector.cover_change if is_change else self._detector.cover_read
-        if await _is_trusted(call, cover()) and self._detector.position is not None:
-            call.set_trailer(POSITION_HEADER, str(self._detector.position))
+        cover = detector.cover_change if is_change else detector.cover_read
+        trailers = {}
+        if is_admitted and await _is_trusted(call, cover()) and detector.position is not None:
+            trailers[POSITION_HEADER] = str(detector.position)
+        call.set_trailers(trailers | {IDENTITY_HEADER: detector.identity})
         return response
 
     async def stream(
@@ -77,6 +85,7 @@ class DatabaseGuard:
                     if isinstance(response, WatchClusterMetadataResponse):
                         if await _is_trusted(call, self._detector.cover_cluster()):
                             response.database_position = str(self._detector.position)
+                            response.cluster_identity = self._detector.identity
                     else:
                         await _is_trusted(call, self._detector.cover_read())
                     yield response
@@ -87,7 +96,9 @@ class DatabaseGuard:
         await _is_trusted(call, self._detector.cover_read())
 
     async def _admit(self, call: GuardedCall) -> bool:
-        text = "" if call.is_viewer else call.headers().get(POSITION_HEADER, "")
+        headers = call.headers()
+        await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
+        text = "" if call.is_viewer else headers.get(POSITION_HEADER, "")
         seen = DatabasePosition.parse(text)
         caller = "" if seen is None else call.context.peer()
         return await _is_trusted(call, self._detector.admit(seen, caller))

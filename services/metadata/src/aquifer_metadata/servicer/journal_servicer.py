@@ -28,8 +28,9 @@ class JournalServicer(JournalServiceServicer):
     ) -> pb.ClaimShardsResponse:
         if not (request.owner and request.address):
             raise InvalidRequestError("a claim needs an owner and an address")
-        COORDINATOR_TEXT.check(max(map(len, (request.owner, request.address, request.problem))))
-        shards = await self._store.claim(request.owner, request.address, request.problem)
+        texts = (request.owner, request.address, request.problem, request.impediment)
+        COORDINATOR_TEXT.check(max(map(len, texts)))
+        shards = await self._store.claim(*texts)
         return pb.ClaimShardsResponse(shards=convert.shards_to_pb(shards))
 
     async def ReleaseShard(

@@ -40,6 +40,12 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         return pb.DescribeOwnerResponse(**asdict(await self._store.owner(topic_id)))
 
+    async def AdmitNewCluster(
+        self, request: pb.AdmitNewClusterRequest, context: Context
+    ) -> pb.AdmitNewClusterResponse:
+        await self._store.admit(request.cluster_id, store_is_used=request.store_is_used)
+        return pb.AdmitNewClusterResponse()
+
     async def PutStoreBinding(
         self, request: pb.PutStoreBindingRequest, context: Context
     ) -> pb.PutStoreBindingResponse:

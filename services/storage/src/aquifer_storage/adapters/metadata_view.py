@@ -70,7 +70,12 @@ class GrpcMetadataView:
             running=found.running,
             has_topic=found.has_topic,
             storage_claims=found.storage_claims,
+            is_new=found.is_new,
         )
+
+    async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
+        request = pb.AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
+        await call_unary(self._store.AdmitNewCluster, request, deadline_s=_OWNER_DEADLINE_S)
 
     async def sample_wal_files(self) -> list[WalAddress]:
         """The newest WAL files that a partition pins."""

@@ -172,6 +172,10 @@ cluster = Table(
     Column("access_suspended", Boolean, nullable=False, server_default="false"),
     Column("quota_version", BigInteger, nullable=False, server_default="0"),
     Column("removed_broker_epoch", BigInteger, nullable=False, server_default="0"),
+    # `new`, `refused` or `admitted`; see `AdmitNewCluster`.
+    Column("admission", Text, nullable=False, server_default="admitted"),
+    Column("defaults", JSONB, nullable=False, server_default="[]"),
+    Column("defaults_change_at", DateTime(timezone=True)),
 )
 
 cluster_change = Table(
@@ -378,6 +382,16 @@ cluster_recovery = Table(
     Column("storage_claims", Boolean, nullable=False, server_default="false"),
 )
 
+offset_gap = Table(
+    "offset_gap",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("start_offset", BigInteger, primary_key=True, autoincrement=False),
+    Column("end_offset", BigInteger, nullable=False),
+    Column("accepted", Boolean, nullable=False),
+)
+
 database_position = Table(
     "database_position",
     metadata,
@@ -511,4 +525,5 @@ coordinator = Table(
     metadata,
     Column("address", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
+    Column("impediment", Text, nullable=False, server_default=""),
 )

@@ -1,13 +1,15 @@
 """The operations behind `ClusterRecoveryService`."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, Protocol
 
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import Chunk, StoredLog
+from aquifer_core.cluster_metadata.transactions import Decision
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +50,8 @@ class KnownLog:
     log_start_offset: int
     end_offset: int
     timestamp_type: str
+    accepted_gaps: Sequence[Mapping[str, int]] = ()
+    decisions: Sequence[Decision] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +78,15 @@ class RestoredLog(NamedTuple):
     topic: str
     rewind_offset: int
     producers_position: int
+    gaps: Sequence[Gap] = ()
+
+
+class Export(NamedTuple):
+    """See `ExportManifestResponse`."""
+
+    sequence: int
+    data: bytes = b""
+    journal_sequence: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +126,7 @@ class RecoveryStore(Protocol):
         """Returns the state of recovery."""
         ...
 
-    async def export(self, cluster_id: str, stored_sequence: int) -> tuple[int, bytes]:
+    async def export(self, cluster_id: str, stored_sequence: int) -> Export:
         """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
         ...
 

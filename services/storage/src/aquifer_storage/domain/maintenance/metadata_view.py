@@ -33,6 +33,10 @@ class MetadataView(Protocol):
         """The cluster's identity, and whether it has this topic; None from an older service."""
         ...
 
+    async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
+        """Tells a new database whether the store holds other clusters."""
+        ...
+
     async def sample_wal_files(self) -> list[WalAddress]:
         """The newest WAL files that a partition pins."""
         ...

@@ -17,6 +17,7 @@ from aquifer_core.ports import Clock
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords, StoredRecord
+from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 
 logger = structlog.get_logger(__name__)
 
@@ -36,8 +37,15 @@ class ClusterOwner:
     """
 
     def __init__(
-        self, records: OwnerRecords, metadata: MetadataView, clock: Clock, *, interval_s: float
+        self,
+        records: OwnerRecords,
+        metadata: MetadataView,
+        clock: Clock,
+        *,
+        interval_s: float,
+        clusters: StoredClusters,
     ) -> None:
+        self._clusters = clusters
         self._records = records
         self._metadata = metadata
         self._clock = clock
@@ -70,6 +78,11 @@ class ClusterOwner:
         """Compares the record with metadata, and records whether the cluster is running."""
         async with self._lock:
             state = await self._metadata.owner()
+            if state is not None and state.is_new:
+                stored = await self._clusters.ids()
+                is_used = bool(stored) and state.cluster_id not in stored
+                await self._metadata.admit(state.cluster_id, store_is_used=is_used)
+                state = replace(state, is_new=False, running=state.running and not is_used)
             if state != self._state:
                 self._topics.clear()
             self._state = state

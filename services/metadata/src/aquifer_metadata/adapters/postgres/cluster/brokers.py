@@ -19,11 +19,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import broker_claims
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition, move_homes
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     IS_COORDINATED,
     broker_from_row,
     broker_values,
+    load_broker_defaults,
     load_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -134,7 +136,7 @@ class SqlBrokerStore:
             found = await self._find(connection, broker_id, lock=True)
             if found is None or not found.alive or found.broker_epoch != broker_epoch:
                 return False
-            await _end_leases(changes, [broker_id])
+            await _end_leases(changes, [broker_id], orderly=True)
             await changes.finish()
             return True
 
@@ -161,6 +163,7 @@ class SqlBrokerStore:
             if found.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
             await _delete(changes, broker.c.broker_id == broker_id)
+            await brokers_changed(changes, orderly=True)
             await changes.finish()
 
         await self._database.write(work)
@@ -196,7 +199,7 @@ class SqlBrokerStore:
                 return ()
             changes = await cluster_log.begin(connection)
             gone = (await connection.scalars(overdue.with_for_update())).all()
-            await _end_leases(changes, gone)
+            await _end_leases(changes, gone, orderly=False)
             await changes.finish()
             return gone
 
@@ -235,6 +238,7 @@ class SqlBrokerStore:
         self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, announced: BrokerInfo
     ) -> Lease:
         broker_epoch = changes.version + 1
+        before = None if found is None else await load_broker_defaults(changes.connection)
         replaced = [] if found is None else [*found.replaced_incarnations, found.incarnation]
         values = {
             **broker_values(announced),
@@ -260,6 +264,7 @@ class SqlBrokerStore:
             partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
         )
         await move_homes(changes, registered=announced.broker_id)
+        await brokers_changed(changes, orderly=True, before=before)
         await changes.finish()
         return self._registration(changes, broker_epoch)
 
@@ -269,7 +274,9 @@ class SqlBrokerStore:
         )
 
 
-async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[int]) -> None:
+async def _end_leases(
+    changes: cluster_log.ClusterTransaction, gone: Collection[int], *, orderly: bool
+) -> None:
     if not gone:
         return
     await changes.connection.execute(
@@ -283,6 +290,7 @@ async def _end_leases(changes: cluster_log.ClusterTransaction, gone: Collection[
     )
     await move_homes(changes)
     await _delete(changes, ~broker.c.alive & broker.c.features.contains([STATELESS_FEATURE]))
+    await brokers_changed(changes, orderly=orderly)
 
 
 async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElement[bool]) -> None:

@@ -103,7 +103,7 @@ async def initialize_cluster(database: Database) -> None:
     async def work(connection: AsyncConnection) -> None:
         await connection.execute(
             insert(cluster)
-            .values(id=_ROW, cluster_id=str(KafkaUuid.random()), version=1)
+            .values(id=_ROW, cluster_id=str(KafkaUuid.random()), version=1, admission="new")
             .on_conflict_do_nothing()
         )
         await connection.execute(

@@ -18,6 +18,7 @@ from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
+from aquifer_metadata.adapters.postgres.cluster.defaults import compare_defaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -64,13 +65,13 @@ class SqlConfigStore:
             transaction = await cluster_log.begin(connection)
             before = await _read(connection, resource)
             space = ConfigSpace(connection)
+            defaults = await load_broker_defaults(connection)
             if resource.type is ConfigResourceType.BROKER:
                 configs = apply_changes(before, changes)
                 check_config_sizes(configs, before)
                 if configs and not before:
                     await space.admit(resource.name, validate_only=validate_only)
             else:
-                defaults = await load_broker_defaults(connection)
                 configs = apply_changes(before, defaults.made_explicit(changes, before))
                 configs = configs_to_store(configs, before, {change.key for change in changes})
                 check_protected_configs(before, configs)
@@ -86,7 +87,9 @@ class SqlConfigStore:
             await space.take(configs, before)
             if not validate_only and configs != before:
                 await _write(transaction, resource, configs)
-                if resource.type is ConfigResourceType.TOPIC and is_true(configs, UNCLEAN_ELECTION):
+                if resource.type is ConfigResourceType.BROKER:
+                    await compare_defaults(transaction, defaults)
+                elif is_true(configs, UNCLEAN_ELECTION):
                     await apply_transition(
                         transaction, topic.c.name == resource.name, leadership.reconfigured
                     )

@@ -35,6 +35,14 @@ UPDATE group_offset o SET "offset" = resume_offset, leader_epoch = -1
 FROM {_RESUMED} JOIN topic t USING (topic_id)
 WHERE o.topic = t.name AND o.partition = r.partition AND "offset" > resume_offset
 """,
+        # The new records are in no gap either.
+        f"""
+WITH reused AS (
+  DELETE FROM offset_gap g USING {_RESUMED}
+  WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset >= resume_offset)
+UPDATE offset_gap g SET end_offset = resume_offset FROM {_RESUMED}
+WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset < resume_offset AND end_offset > resume_offset
+""",
         # Resetting the token ends the claim of a former leader that is still running.
         f"""
 UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = (

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple
 
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -46,6 +47,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     broker,
     broker_config,
     coordinated_log,
+    offset_gap,
     topic,
     topic_partition,
 )
@@ -225,11 +227,18 @@ async def load_topics(
         for row in step:
             partitions[row.topic_id].append(partition_from_row(row))
         await asyncio.sleep(0)
+    gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
+    recorded = (
+        select(offset_gap).join(topic, topic.c.topic_id == offset_gap.c.topic_id).where(*conditions)
+    )
+    for topic_id, *gap in await connection.execute(recorded.order_by(*offset_gap.primary_key)):
+        gaps[topic_id].append(Gap(*gap))
     return tuple(
         TopicInfo(
             topic_id=from_uuid(row.topic_id),
             name=row.name,
             partitions=tuple(partitions[row.topic_id]),
+            gaps=tuple(gaps[row.topic_id]),
             configs=row.configs,
         )
         for row in topics

@@ -100,7 +100,7 @@ class SqlTransactionLog:
         async def work(connection: AsyncConnection) -> Transaction | None:
             row = (await connection.execute(statement)).one_or_none()
             await check_coordination(connection, coordination)
-            return _from_row(row) if row else None
+            return transaction_from_row(row) if row else None
 
         return await self._database.write(work)
 
@@ -108,14 +108,14 @@ class SqlTransactionLog:
         rows = await self._read(
             select(transaction_log).where(_COLUMNS.transactional_id == transactional_id)
         )
-        return _from_row(rows[0]) if rows else None
+        return transaction_from_row(rows[0]) if rows else None
 
     async def put(self, transaction: Transaction) -> int:
         expected, key = transaction.version, transaction.transactional_id
         resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
 
         async def work(connection: AsyncConnection) -> int | None:
-            values = _to_row(transaction)
+            values = transaction_values(transaction)
             del values["version"], values["transactional_id"]
             values |= {"id": key, "expected": expected} if expected else {"transactional_id": key}
             version: int | None = await connection.scalar(_REPLACE if expected else _CREATE, values)
@@ -128,7 +128,7 @@ class SqlTransactionLog:
         if resolves_offsets or not expected:
             written = await self._database.write(work)
         else:
-            row = _to_row(transaction) | {"version": expected + 1}
+            row = transaction_values(transaction) | {"version": expected + 1}
             # The batch travels as JSON, so bytea needs its text form.
             row["last_ended"] = "\\x" + transaction.last_ended.hex()
             written = expected + 1 if await self._updates.replace(row) else None
@@ -144,7 +144,7 @@ class SqlTransactionLog:
             query = query.where(_IS_UNFINISHED)
         after = ""
         while rows := await self._read(query.where(_COLUMNS.transactional_id > after)):
-            yield [_from_row(row) for row in rows]
+            yield [transaction_from_row(row) for row in rows]
             after = rows[-1].transactional_id
 
     async def expire(self, updated_before_ms: int) -> None:
@@ -212,7 +212,8 @@ class SqlTransactionLog:
         return await self._database.read(work)
 
 
-def _to_row(transaction: Transaction) -> dict[str, Any]:
+def transaction_values(transaction: Transaction) -> dict[str, Any]:
+    """A transaction as columns."""
     values = {column.name: getattr(transaction, column.name) for column in _COLUMNS}
     values |= {name: list(values[name]) for name in _PRODUCERS}
     values["phase"] = transaction.phase.value
@@ -222,7 +223,8 @@ def _to_row(transaction: Transaction) -> dict[str, Any]:
     return values
 
 
-def _from_row(row: Row[Any]) -> Transaction:
+def transaction_from_row(row: Row[Any]) -> Transaction:
+    """A transaction."""
     values = row._asdict()
     values |= {name: ProducerIdentity(*values[name]) for name in _PRODUCERS}
     values["phase"] = TransactionPhase(row.phase)

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -87,7 +88,12 @@ class SqlClusterWatch:
                 await _snapshot(connection, row.version),
                 removed_broker_epoch=row.removed_broker_epoch,
             )
-            return replace(update, wal_epoch=row.wal_epoch, wal_floor=row.wal_floor)
+            return replace(
+                update,
+                wal_epoch=row.wal_epoch,
+                wal_floor=row.wal_floor,
+                defaults=tuple(ClusterDefault(**each) for each in row.defaults),
+            )
 
         return await self._database.snapshot(work)
 
@@ -125,7 +131,8 @@ async def _delta(connection: AsyncConnection, after: int, until: int) -> Cluster
     return ClusterUpdate(
         version=until,
         brokers=brokers,
-        topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids - deleted)),
+        # A topic whose deletion was undone is in both lists.
+        topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids)),
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
         broker_configs={name: found.get(name, {}) for name in names},
     )

@@ -17,6 +17,8 @@ _HAS_RUN: Final = text(
 _DESCRIBE: Final = text(f"""
 SELECT cluster_id,
   ARRAY(SELECT address FROM coordinator WHERE seen_at > now() - interval '{LEASE_S} seconds' ORDER BY 1) AS addresses,
+  (SELECT coalesce(jsonb_object_agg(address, impediment), '{{}}') FROM coordinator
+   WHERE seen_at > now() - interval '{LEASE_S} seconds' AND impediment <> '') AS impediments,
   ARRAY(
     SELECT DISTINCT t.name FROM topic t JOIN topic_partition p USING (topic_id)
     WHERE trim(t.configs ->> '{DISKLESS_MODE}') = 'coordinator' AND NOT EXISTS (

@@ -49,19 +49,21 @@ WITH forgotten AS (
     SELECT address FROM coordinator WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
     FOR UPDATE SKIP LOCKED)),
 seen AS (
-  INSERT INTO coordinator (address, seen_at) VALUES (%(address)s, now())
-  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at)
+  INSERT INTO coordinator (address, seen_at, impediment) VALUES (%(address)s, now(), %(impediment)s)
+  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment)
 UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = %(problem)s,
   term = CASE WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
     ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
   lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
-WHERE owner = %(owner)s OR lease_expires_at <= clock_timestamp() RETURNING shard
+WHERE (owner = %(owner)s OR lease_expires_at <= clock_timestamp()) AND (%(impediment)s = '' OR NOT EXISTS (
+  SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
+RETURNING shard
 """)
 # A standby that brokers ask claims at once, instead of at its next turn.
 _RELEASE: Final = text("""
 UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
   SELECT address FROM coordinator c WHERE c.address <> s.address AND seen_at > now() - interval '3 seconds'
-  ORDER BY seen_at DESC LIMIT 1), '')
+  ORDER BY impediment <> '', seen_at DESC LIMIT 1), '')
 WHERE shard = :shard AND term = :term AND owner <> ''
 """)
 _SHARDS: Final = DriverStatement("""
@@ -138,8 +140,10 @@ class SqlJournalStore:
     async def describe(self) -> Shards:
         return await self._database.read(_shards)
 
-    async def claim(self, owner: str, address: str, problem: str = "") -> Shards:
-        values = {"owner": owner, "address": address, "problem": problem}
+    async def claim(
+        self, owner: str, address: str, problem: str = "", impediment: str = ""
+    ) -> Shards:
+        values = {"owner": owner, "address": address, "problem": problem, "impediment": impediment}
         await self._database.write_once(lambda connection: _CLAIM.rows(connection, values))
         return await self.describe()
 

@@ -72,7 +72,7 @@ gap AS (
   ORDER BY 1 LIMIT 1),
 log_start AS (
   UPDATE remote_log_partition SET earliest_log_offset = gap.start_offset FROM gap
-  WHERE topic_id = :topic_id AND partition = :partition AND at_log_start)
+  WHERE topic_id = :topic_id AND partition = :partition AND at_log_start AND earliest_log_offset IS NULL)
 UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM gap
 WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.start_offset
 """)

@@ -1,10 +1,13 @@
 """The journal's part of a recovery. The `aquifer` command works it out from the bucket, and sends it in parts."""
 
 import uuid
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
+from operator import attrgetter
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.journal.logs import ONLY_SHARD, LogKey, split_key
@@ -15,6 +18,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
+from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
 
@@ -38,26 +43,45 @@ WHERE topic = (SELECT name FROM topic WHERE topic_id = :topic_id) AND partition 
 """)
 
 
-def known_logs(newest: ClusterManifest, stored: ClusterManifest | None) -> list[KnownLog]:
+def known_logs(
+    newest: ClusterManifest,
+    stored: ClusterManifest | None,
+    gaps: Mapping[uuid.UUID, Sequence[Gap]],
+    decisions: Iterable[StoredDecision],
+) -> list[KnownLog]:
     """The coordinated partitions to restore. Their offsets are the stored manifest's: the database may hold an earlier attempt."""
     written = {
         (topic.topic_id, each.partition): each
         for topic in (stored.topics if stored else ())
         for each in topic.partitions
     }
+    decided, accepted = defaultdict(list), defaultdict(list)
+    for one in decisions:
+        for topic_id, _, number in one.partitions:
+            decided[topic_id, number].append(one.decision)
+    for key, of_topic in gaps.items():
+        for gap in filter(attrgetter("accepted"), of_topic):
+            accepted[key, gap.partition].append(gap._asdict())
     logs = []
     for topic in newest.topics:
         for each in topic.partitions if is_coordinated(topic.configs) else ():
             old = written.get((topic.topic_id, each.partition))
-            starts = (each.log_start_offset, old and old.log_start_offset)
+            starts = (
+                each.log_start_offset,
+                old and old.log_start_offset,
+                old and old.journal_start_offset,
+            )
+            topic_id = str(from_uuid(topic.topic_id))
             logs.append(
                 KnownLog(
-                    topic_id=str(from_uuid(topic.topic_id)),
+                    topic_id=topic_id,
                     partition=each.partition,
                     leader_epoch=each.leader_epoch,
                     log_start_offset=max(start or 0 for start in starts),
                     end_offset=old.end_offset if old else 0,
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
+                    accepted_gaps=accepted[topic.topic_id, each.partition],
+                    decisions=decided[topic_id, each.partition],
                 )
             )
     return logs
@@ -110,7 +134,8 @@ async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[u
 
 async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
     rows, partitions, continued = [], [], []
-    for log, topic, rewind_offset, position in part.logs:
+    for log, topic, rewind_offset, position, gaps in part.logs:
+        await record_gaps(connection, to_uuid(split_key(log.key)[0]), gaps)
         if position:
             continued.append(_row({"key": log.key, "position": position, "data": log.producers}))
             continue

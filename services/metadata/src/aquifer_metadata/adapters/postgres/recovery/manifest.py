@@ -13,13 +13,19 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.recovery.decisions import (
+    StoredDecision,
+    recovered_decisions,
+)
 
 FORMAT: Final = 1
 _MAX_JSON_BYTES: Final = 1024**3
@@ -36,7 +42,20 @@ class _Partition(BaseModel):
     leader_epoch: int
     partition_epoch: int
     log_start_offset: int | None
+    journal_start_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
     end_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
+
+
+class _Gap(BaseModel):
+    topic_id: uuid.UUID
+    partition: int
+    start_offset: int
+    end_offset: int
+    accepted: bool
+
+    @property
+    def gap(self) -> Gap:
+        return Gap(self.partition, self.start_offset, self.end_offset, self.accepted)
 
 
 class _Topic(BaseModel):
@@ -128,6 +147,9 @@ class ClusterManifest(_Header):
     task_pauses: list[_TaskPause] = []
     acls: list[_Acl] = []
     client_quotas: list[_ClientQuota] = []
+    defaults: dict[str, str] = {}
+    gaps: list[_Gap] = []
+    decisions: list[StoredDecision] = []
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {
@@ -145,7 +167,9 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
 _CLUSTER: Final = text(f"""
 SELECT cluster_id, version, next_producer_id,
   ARRAY(SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)
-        UNION SELECT unnest(replicas) FROM topic_partition WHERE topic_id NOT IN (SELECT topic_id FROM coordinated_log) ORDER BY 1) AS brokers,
+        UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id)
+          WHERE trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator' ORDER BY 1) AS brokers,
+  (SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{{}}') FROM jsonb_array_elements(defaults) each) AS defaults,
   ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
         UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
         UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
@@ -156,7 +180,7 @@ _TOPICS: Final = text("""
 SELECT t.topic_id, t.name, t.configs, (
   SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
     'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset,
-    'end_offset', coalesce(l.end_offset, 0)) ORDER BY p.partition)
+    'journal_start_offset', coalesce(l.log_start_offset, 0), 'end_offset', coalesce(l.end_offset, 0)) ORDER BY p.partition)
   FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
   LEFT JOIN coordinated_log l USING (topic_id, partition)
   WHERE p.topic_id = t.topic_id) AS partitions
@@ -176,7 +200,8 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
 
     (fields,) = await rows(_CLUSTER)
     fields |= {"format": FORMAT, "topics": await rows(_TOPICS)}
-    for name, table in COPIED_TABLES.items():
+    fields["decisions"] = await recovered_decisions(connection)
+    for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
         fields[name] = await rows(select(table).order_by(*table.primary_key))
     return ClusterManifest.model_validate(fields)
 

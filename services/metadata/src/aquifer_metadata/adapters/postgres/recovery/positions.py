@@ -37,7 +37,7 @@ _ADVANCE: Final = DriverStatement(
     _UPSERT.format(
         writer="%(writer)s",
         number=_NEXT,
-        condition=f"(%(seen_number)s = 0 OR {_HAS}) AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)",
+        condition=f"(%(seen_number)s = 0 OR {_HAS}) AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)",
     )
 )
 _RECORD_LOST: Final = _UPSERT.format(
@@ -50,7 +50,7 @@ _RECORD_REBUILD: Final = text(
 _HISTORY: Final = DriverStatement(f"""
 SELECT c.cluster_id, EXISTS (SELECT FROM cluster_recovery WHERE outdated),
   concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), current_setting('synchronous_standby_names') <> '',
-  p.writer, p.number, p.cluster_version >= c.version
+  p.writer, p.number, p.cluster_version >= c.version, c.admission = 'refused'
 FROM cluster c LEFT JOIN database_position p
   ON p.writer = ANY(%(writers)s) OR p.writer = '{_REBUILD}' OR p.number = (SELECT max(number) FROM database_position)
 ORDER BY p.number DESC, p.writer DESC
@@ -61,6 +61,7 @@ SELECT number / 1000 + 1 FROM database_position WHERE writer = '{_REBUILD}' AND 
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true')
 """)
+_ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")
 _REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
 
 
@@ -82,12 +83,15 @@ class SqlPositionStore:
             rows = await _HISTORY.rows(connection, {"writers": list(writers)})
             if not rows:
                 raise change_log.not_initialized()
-            cluster_id, outdated, server_run, has_standby, writer, number, covers = rows[0]
+            cluster_id, outdated, server_run, has_standby, writer, number, covers, is_refused = (
+                rows[0]
+            )
             cluster = cluster_digest(cluster_id)
             numbers = {row[4]: row[5] for row in rows if row[4] is not None}
             history = History(
                 cluster=cluster,
-                outdated=outdated,
+                outdated=outdated or is_refused,
+                is_refused=is_refused,
                 newest=writer and DatabasePosition(number=number, writer=writer, cluster=cluster),
                 numbers=numbers,
                 rebuilt_through=numbers.get(_REBUILD, 0),
@@ -153,6 +157,7 @@ async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> No
 async def record_rebuild(connection: AsyncConnection) -> None:
     """Accepts every earlier position from now on: the rebuild has replaced what was lost."""
     await connection.execute(_RECORD_REBUILD)
+    await connection.execute(_ADMIT)
 
 
 async def unconfirmed_epochs(connection: AsyncConnection) -> frozenset[tuple[int, int]]:

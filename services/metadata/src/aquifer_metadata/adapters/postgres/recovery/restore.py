@@ -1,9 +1,13 @@
 """First transaction of a recovery: restores the manifest and raises every counter."""
 
-from collections.abc import Sequence
-from dataclasses import replace
+import uuid
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
 from aquifer_core.cluster_metadata.recovery import (
     AWAITED_JOURNAL,
@@ -12,13 +16,18 @@ from aquifer_core.cluster_metadata.recovery import (
 )
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
-from sqlalchemy import delete, insert, text, update
+from sqlalchemy import delete, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
+from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
+from aquifer_metadata.adapters.postgres.recovery.decisions import (
+    has_unmarked_offsets,
+    replace_transactions,
+)
 from aquifer_metadata.adapters.postgres.recovery.journal import hold_journal, known_logs
 from aquifer_metadata.adapters.postgres.recovery.manifest import (
     COPIED_TABLES,
@@ -36,7 +45,7 @@ from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
 
 _PRODUCER_ID_LEAD: Final = 2**40
-_OFFSETS: Final = {"log_start_offset", "end_offset"}
+_OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset"}
 
 # The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
 # So do producer ids, because the store's owner record makes it rise even when two restores start from the same manifest. They
@@ -53,7 +62,7 @@ _RESTORE_REMOTE_PARTITION: Final = text("""
 INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset)
 VALUES (:topic_id, :partition, :topic, -1, 0, :log_start_offset)
 ON CONFLICT (topic_id, partition) DO UPDATE
-SET earliest_log_offset = greatest(p.earliest_log_offset, excluded.earliest_log_offset), delete_state = NULL
+SET earliest_log_offset = greatest(p.earliest_log_offset, excluded.earliest_log_offset, :unrecorded_start), delete_state = NULL
 """)
 
 
@@ -63,23 +72,25 @@ async def restore(
     """Restores from the stored manifest or the database, whichever is newer. See `RecoveryStore.restore`."""
     await change_log.begin(connection)
     state, current = await load_state(connection), await read_manifest(connection)
-    newest = current
-    if stored is not None and stored.cluster_id != current.cluster_id:
-        if current.topics:
-            raise PreconditionError(
-                f"the database has topics of cluster {current.cluster_id}; restore cluster"
-                f" {stored.cluster_id} into an empty database, or use --segments-only",
-                reason=ErrorReason.NOT_READY,
-            )
-        newest = stored
-    elif stored is not None and options.sequence > state.manifest_sequence:
-        newest = stored
+    newest = _source(stored, current, state, options)
+    # Brokers may have created topics before the store was compared with an empty database.
+    is_refused = await connection.scalar(select(tables.cluster.c.admission)) == "refused"
+    if newest.cluster_id != current.cluster_id and current.topics and not is_refused:
+        raise PreconditionError(
+            f"the database has topics of cluster {current.cluster_id}; restore cluster"
+            f" {newest.cluster_id} into an empty database, or use --segments-only",
+            reason=ErrorReason.NOT_READY,
+        )
+    gaps = _gaps(stored, current)
+    decisions = [*current.decisions, *(stored.decisions if stored else ())]
     unknown = stored is None and not current.topics
     kept = {each.topic_id for each in newest.topics}
     dropped = [each for each in current.topics if each.topic_id not in kept]
     excluded = [*newest.excluded_topic_ids, *(each.topic_id for each in dropped)]
     copiers = [each for each in options.segment_brokers if each < stateless.FIRST_ID]
-    known_brokers = newest.brokers or (stored.brokers if stored else copiers)
+    # Nothing else remembers a broker without replicas that an unfinished recovery awaits.
+    awaited = [each for each in state.awaited_brokers if 0 <= each < stateless.FIRST_ID]
+    known_brokers = [*newest.brokers, *awaited] or (stored.brokers if stored else copiers)
     result = RestoreResult(
         cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
         source="logs" if unknown else "database" if newest is current else "manifest",
@@ -93,15 +104,25 @@ async def restore(
             for each in newest.topics
             if "retention.ms" in each.configs
         },
-        known_logs=known_logs(newest, stored),
+        known_logs=known_logs(newest, stored, gaps, decisions),
         excluded_topic_ids=[str(from_uuid(each)) for each in excluded],
     )
     if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
     await _check_may_restore(connection, result, options)
     if newest is not current:
-        await _copy_tables(connection, newest)
+        await _copy_tables(connection, newest, COPIED_TABLES)
+    elif stored is not None and await has_unmarked_offsets(connection):
+        await _copy_tables(connection, stored, ["group_offsets"])
     await _restore_topics(connection, newest)
+    defaults = [
+        asdict(ClusterDefault(key=key, value=value))
+        for key, value in sorted(newest.defaults.items())
+    ]
+    await connection.execute(update(tables.cluster).values(defaults=defaults))
+    await connection.execute(delete(tables.offset_gap))
+    for topic_id, of_topic in gaps.items():
+        await record_gaps(connection, topic_id, of_topic)
     # The lost changes may have included commits and joins, so every offset's retention starts anew.
     started = tables.group_offset.c.retained_from_ms
     await connection.execute(
@@ -123,9 +144,8 @@ async def restore(
     )
     for table in (tables.broker, tables.cluster_change, tables.recovery_report):
         await connection.execute(delete(table))
-    # An outdated decision could end a later transaction. Leaders report those that stay open.
-    for table in (tables.transaction_log, tables.pending_group_offset):
-        await connection.execute(delete(table))
+    await replace_transactions(connection, decisions, {each.topic_id for each in result.known_logs})
+    await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
     await save_state(
@@ -171,6 +191,30 @@ async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo
     )
 
 
+def _source(
+    stored: ClusterManifest | None,
+    current: ClusterManifest,
+    state: RecoveryState,
+    options: RestoreOptions,
+) -> ClusterManifest:
+    if stored is not None and (
+        stored.cluster_id != current.cluster_id or options.sequence > state.manifest_sequence
+    ):
+        return stored
+    return current
+
+
+def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
+    """Those that an earlier attempt has reported are left out, because their objects may be back."""
+    gaps = defaultdict(list)
+    for each in (
+        *(stored.gaps if stored else ()),
+        *(each for each in current.gaps if each.accepted),
+    ):
+        gaps[each.topic_id].append(each.gap)
+    return gaps
+
+
 async def _check_may_restore(
     connection: AsyncConnection, result: RestoreResult, options: RestoreOptions
 ) -> None:
@@ -187,8 +231,10 @@ async def _check_may_restore(
         )
 
 
-async def _copy_tables(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    for name, rows in manifest.model_dump(include=set(COPIED_TABLES)).items():
+async def _copy_tables(
+    connection: AsyncConnection, manifest: ClusterManifest, names: Iterable[str]
+) -> None:
+    for name, rows in manifest.model_dump(include=set(names)).items():
         await connection.execute(delete(COPIED_TABLES[name]))
         if rows:
             await connection.execute(insert(COPIED_TABLES[name]), rows)
@@ -214,12 +260,16 @@ async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest
         for topic in manifest.topics
     ]
     await replace_topics(connection, topics)
+    # Without a recorded start, a leader takes its first remote segment for it, and the loss of an earlier one goes unnoticed.
+    # With the metadata topic, the database has never known the starts.
+    unrecorded_start = None if any(STATE_CONFIG in each.configs for each in topics) else 0
     tiered = [
         {
             "topic_id": topic.topic_id,
             "topic": topic.name,
             "partition": each.partition,
             "log_start_offset": each.log_start_offset,
+            "unrecorded_start": unrecorded_start,
         }
         for topic in manifest.topics
         if topic.configs.get("remote.storage.enable", "").lower() == "true"

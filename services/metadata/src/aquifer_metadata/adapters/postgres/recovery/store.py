@@ -1,6 +1,7 @@
 """`RecoveryStore` on PostgreSQL."""
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import asdict
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
@@ -22,6 +23,10 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
+from aquifer_metadata.adapters.postgres.recovery.decisions import (
+    await_markers,
+    prepared_transactions,
+)
 from aquifer_metadata.adapters.postgres.recovery.journal import store_part
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
@@ -38,6 +43,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic_partition,
 )
 from aquifer_metadata.domain.recovery.ports import (
+    Export,
     JournalPart,
     LogReport,
     RecoveryStatus,
@@ -72,7 +78,7 @@ class SqlRecoveryStore:
 
         return await self._database.read(work)
 
-    async def export(self, cluster_id: str, stored_sequence: int) -> tuple[int, bytes]:
+    async def export(self, cluster_id: str, stored_sequence: int) -> Export:
         """See `RecoveryStore.export`.
 
         The sequence number is committed before the snapshot is read, so a manifest is newer than any backup with a lower number.
@@ -92,21 +98,29 @@ class SqlRecoveryStore:
                 await save_state(connection, state)
             return state
 
-        async def snapshot(connection: AsyncConnection) -> manifest.ClusterManifest | None:
+        async def snapshot(
+            connection: AsyncConnection,
+        ) -> tuple[manifest.ClusterManifest | None, Sequence[str]]:
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
             # There are no brokers in a new database, nor during a recovery.
             had_brokers = exists(broker.select()) | (cluster.c.removed_broker_epoch > 0)
             if overtaken or not await connection.scalar(select(had_brokers)):
-                return None
-            return await manifest.read_manifest(connection)
+                return None, ()
+            return await manifest.read_manifest(connection), await prepared_transactions(connection)
 
         state = await self._database.write(advance)
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
-        found = await self._database.snapshot(snapshot)
+        found, prepared = await self._database.snapshot(snapshot)
         if found is None or not (found.topics or stored_sequence):
-            return state.manifest_sequence, b""
-        return state.manifest_sequence, await asyncio.to_thread(manifest.encode, found)
+            return Export(state.manifest_sequence)
+        decisions, journal_sequence = await await_markers(self._database, prepared)
+        found.decisions += decisions
+        return Export(
+            state.manifest_sequence,
+            await asyncio.to_thread(manifest.encode, found),
+            journal_sequence,
+        )
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None

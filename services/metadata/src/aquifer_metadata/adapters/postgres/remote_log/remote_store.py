@@ -39,13 +39,16 @@ SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM clust
 
 _OWNER: Final = text("""
 SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) AS has_topic,
-  EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims,
+  EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims, admission <> 'admitted' AS is_new,
   CASE WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
     THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
     ELSE EXISTS (SELECT FROM remote_log_partition WHERE highest_leader_epoch >= 0 AND delete_state IS NULL) END AS running
 FROM cluster
 """)
 
+_ADMIT: Final = text(
+    "UPDATE cluster SET admission = :admission WHERE cluster_id = :cluster_id AND admission NOT IN ('admitted', :admission)"
+)
 _WAL_SAMPLE: Final = text("""
 SELECT cluster_id, ARRAY(
   SELECT name FROM wal_file f WHERE EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)
@@ -116,6 +119,10 @@ class SqlRemoteStore:
         """The cluster's identity, and whether it has this topic."""
         row = await self._read_cluster(_OWNER, topic_id=to_uuid(topic_id or KafkaUuid.ZERO))
         return OwnerState(**row)
+
+    async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
+        values = {"cluster_id": cluster_id, "admission": "refused" if store_is_used else "admitted"}
+        await self._database.write(lambda connection: connection.execute(_ADMIT, values))
 
     async def sample_wal_files(self) -> tuple[str, list[str]]:
         """The cluster id and the names of the newest pinned WAL files."""

@@ -1,0 +1,83 @@
+"""Keeps the cluster's defaults in step with its brokers. `domain.agreement` has the rules."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from datetime import timedelta
+from typing import Final
+
+from aquifer_core.cluster_metadata.defaults import DELETING_KEYS, ClusterDefault, relies_on
+from sqlalchemy import exists, func, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import broker, cluster, topic
+from aquifer_metadata.domain.agreement import Occasion, agree, edited_keys, values_of
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
+
+CHANGE_AFTER: Final = timedelta(seconds=30)
+"""Gives a restarting broker with the old value time to return."""
+
+_CHANGE_AT: Final = cluster.c.defaults_change_at
+_STATE: Final = select(cluster.c.defaults, (func.now() >= _CHANGE_AT).label("has_waited"))
+# A database of an earlier release has brokers, but no defaults.
+_IS_DUE: Final = select(
+    (cluster.c.defaults.contains([{"is_changing": True}]) & (func.now() >= _CHANGE_AT))
+    | ((cluster.c.defaults == []) & exists().where(broker.c.topic_defaults.is_not(None)))
+)
+
+
+async def brokers_changed(
+    changes: ClusterTransaction, *, orderly: bool, before: BrokerDefaults | None = None
+) -> None:
+    """Call it after a broker has come or gone. The expiry of a lease is not `orderly`."""
+    change_at = func.now() + CHANGE_AFTER if orderly else None
+    await changes.connection.execute(update(cluster).values(defaults_change_at=change_at))
+    await compare_defaults(changes, before)
+
+
+async def compare_defaults(
+    changes: ClusterTransaction, before: BrokerDefaults | None = None
+) -> bool:
+    """Returns whether they have changed. `before` is from before an operator's change."""
+    connection = changes.connection
+    state = (await connection.execute(_STATE)).one()
+    current = {each["key"]: ClusterDefault(**each) for each in state.defaults}
+    brokers = await load_broker_defaults(connection)
+    occasion = Occasion(
+        edited=() if before is None else edited_keys(before, brokers),
+        is_awaited=state.has_waited is not None,
+        has_waited=bool(state.has_waited),
+    )
+    configs: Sequence[Mapping[str, str]] = ()
+    if any(set(values_of(key, brokers).values()) - {each.value} for key, each in current.items()):
+        configs = (await connection.scalars(select(topic.c.configs).distinct())).all()
+    agreed = (
+        agree(
+            key,
+            current.get(key),
+            brokers,
+            occasion,
+            is_relied_on=any(relies_on(key, each, current.values()) for each in configs),
+        )
+        for key in DELETING_KEYS
+    )
+    if (rows := [asdict(each) for each in agreed if each]) == state.defaults:
+        return False
+    await connection.execute(update(cluster).values(defaults=rows))
+    return True
+
+
+async def change_due_defaults(database: Database, signal: ChangeSignal) -> None:
+    """One pass of the loop that ends the waits."""
+
+    async def work(connection: AsyncConnection) -> None:
+        changes = await change_log.begin(connection)
+        await changes.finish(force=await compare_defaults(changes))
+
+    if await database.read(lambda connection: connection.scalar(_IS_DUE)):
+        await database.write(work)
+        signal.changed(CLUSTER)

@@ -1,0 +1,133 @@
+"""`AuditStore` on PostgreSQL."""
+
+import uuid
+from collections import defaultdict
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
+from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.state import RemotePartitionDeleteState
+from sqlalchemy import Row, delete, text
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
+from aquifer_metadata.domain.audit import StoredOffsets
+
+_PAGE: Final = 500
+_AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
+_OWN: Final = "(x.topic_id, x.partition) = (k.topic_id, k.partition)"
+# The referenced ranges are those by which readers find segments.
+_STORED: Final = text(f"""
+SELECT topic_id, k.topic, partition, greatest(p.earliest_log_offset, l.log_start_offset) AS log_start_offset,
+  ARRAY(
+    SELECT unnest(ARRAY[leader_epoch, lower(run), upper(run)]) FROM (
+      SELECT leader_epoch, unnest(range_agg(int8range(start_offset, end_offset + 1))) AS run FROM remote_log_segment_epoch x
+      WHERE {_OWN} AND referenced AND start_offset <= end_offset GROUP BY leader_epoch) runs) AS segment_runs,
+  l.released_offset, l.end_offset,
+  ARRAY(
+    SELECT unnest(ARRAY[lower(run), upper(run)]) FROM (
+      SELECT unnest(range_agg(int8range(start_offset, end_offset))) AS run FROM coordinated_chunk x WHERE {_OWN}) runs) AS journal_runs
+FROM (
+  (SELECT topic_id, partition, topic FROM remote_log_partition
+   WHERE {_AFTER} AND :topic IN (topic, '') AND delete_state IS NULL ORDER BY 1, 2 LIMIT {_PAGE})
+  UNION
+  (SELECT topic_id, partition, name FROM coordinated_log JOIN topic USING (topic_id)
+   WHERE {_AFTER} AND :topic IN (name, '') ORDER BY 1, 2 LIMIT {_PAGE})
+  ORDER BY 1, 2 LIMIT {_PAGE}) k
+LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
+ORDER BY topic_id, partition
+""")
+# Those that retention has passed, and those of topics that are deleted for good.
+_FORGET: Final = text(f"""
+DELETE FROM offset_gap g WHERE NOT EXISTS (
+  SELECT FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition)
+    AND p.delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d})
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = g.topic_id)
+OR accepted AND end_offset <= (
+  SELECT earliest_log_offset FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition))
+""")
+
+
+class SqlAuditStore:
+    """Implements `AuditStore`."""
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+
+    async def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
+        values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
+
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(_STORED, values)).all()
+
+        while rows := await self._database.read(work):
+            yield [
+                StoredOffsets._make(
+                    (TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition), *row[3:])
+                )
+                for row in rows
+            ]
+            if len(rows) < _PAGE:
+                return
+            values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
+
+    async def accept(self, topic_id: KafkaUuid, gaps: Sequence[Gap]) -> None:
+        key = to_uuid(topic_id)
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            await check_not_recovering(connection)
+            if not (found := await load_topics(connection, topic.c.topic_id == key)):
+                raise RemoteResourceNotFoundError(
+                    f"no topic has the id {topic_id}", reason=ErrorReason.TOPIC_NOT_FOUND
+                )
+            for each in gaps:
+                if not (
+                    0 <= each.start_offset < each.end_offset and found[0].partition(each.partition)
+                ):
+                    raise InvalidRequestError(
+                        f"{found[0].name} has no offsets {offsets_text(each.offsets)} in partition {each.partition}"
+                    )
+            await connection.execute(_FORGET)
+            await record_gaps(connection, key, [each._replace(accepted=True) for each in gaps])
+            changes.topic_ids.add(key)
+            await changes.finish()
+
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
+
+
+async def record_gaps(
+    connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap]
+) -> None:
+    """Merges gaps with a topic's recorded ones. Offsets that were accepted stay so. Idempotent."""
+    if not gaps:
+        return
+    numbers = {each.partition for each in gaps}
+    taken = delete(offset_gap).where(
+        offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(numbers)
+    )
+    known = [Gap(*row[1:]) for row in await connection.execute(taken.returning(offset_gap))]
+    ranges = defaultdict(list)
+    for each in (*known, *gaps):
+        ranges[each.partition, each.accepted].append(each.offsets)
+    result = []
+    for number in numbers:
+        accepted = merged(ranges[number, True])
+        result += [Gap(number, each.start, each.stop, accepted=True) for each in accepted]
+        result += [
+            Gap(number, each.start, each.stop) for each in without(ranges[number, False], accepted)
+        ]
+    if result:
+        await connection.execute(
+            insert(offset_gap), [each._asdict() | {"topic_id": topic_id} for each in result]
+        )

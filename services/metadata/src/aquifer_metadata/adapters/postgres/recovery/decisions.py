@@ -1,0 +1,152 @@
+"""Keeps the outcome of a transaction until its markers would survive the loss of the database.
+
+A commit publishes its group offsets before any marker exists. A manifest with those offsets must therefore wait for the markers,
+or carry the decision. A restore turns each decision into a complete transaction under an id of its own, which expires like any other.
+"""
+
+import asyncio
+from collections.abc import Container, Iterable, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.transactions import (
+    COMPLETED,
+    PREPARED,
+    Decision,
+    ProducerIdentity,
+    Transaction,
+    TransactionPhase,
+)
+from pydantic import BaseModel
+from sqlalchemy import Row, Text, any_, delete, exists, func, literal, select, text, update
+from sqlalchemy.dialects.postgresql import ARRAY, insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.transaction_log import (
+    transaction_from_row,
+    transaction_values,
+)
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.tables import transaction_log
+
+_COLUMNS: Final = transaction_log.c
+_ID_PREFIX: Final = "aquifer-recovered-"
+_IS_PREPARED: Final = _COLUMNS.phase.in_([each.value for each in PREPARED])
+_IS_RECOVERED: Final = _COLUMNS.phase.in_([each.value for each in COMPLETED.values()]) & (
+    _COLUMNS.partitions != []
+)
+_NAME: Final = func.concat(_COLUMNS.marker_producer, _COLUMNS.started_ms)
+_POLLS, _POLL_S = 10, 0.1
+_UNMIRRORED_HEAD: Final = text("""
+SELECT head_sequence FROM journal_shard WHERE head_sequence > checkpoint_sequence AND EXISTS (SELECT FROM transaction_log)
+""")
+
+
+class StoredDecision(BaseModel):
+    """A `Decision` in the manifest, with its partitions as topic id, name and number, and `last_ended` in hex."""
+
+    producer_id: int
+    producer_epoch: int
+    coordinator_epoch: int
+    committed: bool
+    partitions: list[tuple[str, str, int]]
+    last_ended: str
+
+    @property
+    def decision(self) -> Decision:
+        """Without the partitions."""
+        return Decision(**self.model_dump(exclude={"partitions", "last_ended"}))
+
+
+async def prepared_transactions(connection: AsyncConnection) -> Sequence[str]:
+    """Names those that are decided, and may lack markers."""
+    return (await connection.scalars(select(_NAME).where(_IS_PREPARED))).all()
+
+
+async def has_unmarked_offsets(connection: AsyncConnection) -> bool:
+    """Whether group offsets stem from a commit that may lack markers."""
+    is_commit = _COLUMNS.phase == TransactionPhase.PREPARE_COMMIT.value
+    return bool(await connection.scalar(select(exists().where(is_commit, _COLUMNS.has_offsets))))
+
+
+async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecision]:
+    """Those that an earlier rebuild has restored."""
+    query = select(transaction_log).where(_IS_RECOVERED).order_by(_COLUMNS.transactional_id)
+    return list(map(_stored, await connection.execute(query)))
+
+
+async def await_markers(
+    database: Database, prepared: Sequence[str]
+) -> tuple[list[StoredDecision], int]:
+    """Waits a second for transactions to complete.
+
+    Returns:
+        The decisions of those that do not, and the round of the journal that has the others' markers; 0 if that is mirrored.
+    """
+    is_awaited = _IS_PREPARED & (any_(literal(list(prepared), ARRAY(Text))) == _NAME)
+    # As in a takeover, the coordinator must write every marker again, in a higher epoch, before the next transaction.
+    fence = (
+        update(transaction_log)
+        .where(is_awaited)
+        .values(coordinator_epoch=_COLUMNS.coordinator_epoch + 1, version=_COLUMNS.version + 1)
+        .returning(transaction_log)
+    )
+
+    async def is_any_left(connection: AsyncConnection) -> bool:
+        return bool(await connection.scalar(select(exists().where(is_awaited))))
+
+    decisions = []
+    for _ in range(_POLLS):
+        if not prepared or not await database.read(is_any_left):
+            break
+        await asyncio.sleep(_POLL_S)
+    else:
+        decisions = list(
+            map(_stored, await database.write(lambda connection: connection.execute(fence)))
+        )
+    return decisions, await database.read(
+        lambda connection: connection.scalar(_UNMIRRORED_HEAD)
+    ) or 0
+
+
+async def replace_transactions(
+    connection: AsyncConnection, decisions: Iterable[StoredDecision], journaled: Container[str]
+) -> None:
+    """Discards all transactional ids, whose outdated state could end a later transaction, and stores decisions instead.
+
+    Leaders apply them. `journaled` has the ids of coordinated topics, whose markers the rebuild writes itself.
+    """
+    await connection.execute(delete(transaction_log))
+    now_s = await connection.scalar(select(func.extract("epoch", func.now())))
+    rows = {}
+    for each in decisions:
+        producer = ProducerIdentity(each.producer_id, each.producer_epoch)
+        state = Transaction(
+            transactional_id=f"{_ID_PREFIX}{each.producer_id}-{each.coordinator_epoch}",
+            producer=producer,
+            previous_producer=producer,
+            marker_producer=producer,
+            timeout_ms=0,
+            phase=TransactionPhase.COMPLETE_COMMIT
+            if each.committed
+            else TransactionPhase.COMPLETE_ABORT,
+            updated_ms=int(now_s or 0) * 1000,
+            coordinator_epoch=each.coordinator_epoch,
+            version=1,
+            last_ended=bytes.fromhex(each.last_ended),
+        )
+        if led := [partition for partition in each.partitions if partition[0] not in journaled]:
+            rows[state.transactional_id] = transaction_values(state) | {"partitions": led}
+    if rows:
+        await connection.execute(insert(transaction_log), list(rows.values()))
+
+
+def _stored(row: Row[Any]) -> StoredDecision:
+    state = transaction_from_row(row)
+    return StoredDecision(
+        producer_id=state.marker_producer.producer_id,
+        producer_epoch=state.batch_epoch,
+        coordinator_epoch=state.coordinator_epoch,
+        committed=COMPLETED.get(state.phase, state.phase) is TransactionPhase.COMPLETE_COMMIT,
+        partitions=sorted(row.partitions),
+        last_ended=state.last_ended.hex(),
+    )
