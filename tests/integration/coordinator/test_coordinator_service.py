@@ -11,6 +11,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.database_service_pb2 import DescribeDatabaseRequest
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
+from aquifer.metadata.v1.wal_metadata_service_pb2 import DescribeCoordinatorsRequest
+from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_coordinator.settings import ENV_PREFIX
 from aquifer_core.errors import InvalidRequestError, NotLeaderError, UnavailableError
 from aquifer_core.journal.commits import EndRequest, encode_commits
@@ -20,6 +22,7 @@ from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.health_check import check
+from aquifer_standalone.ports import hold_port
 from fixtures.coordinator.commits import KEYS, commit_of, offsets_in
 from fixtures.metadata.cluster_calls import create, register
 from fixtures.polling import eventually
@@ -175,3 +178,22 @@ async def test_the_process_reports_its_work_and_hands_over_on_sigterm(
     traced = {each.name.rpartition("/")[2] for each in otlp_collector.spans}
     assert traced >= {"takeover", "CommitBatches", "AppendRound", "checkpoint"}
     assert traced.isdisjoint({"ClaimShards", "DescribeClocks"})
+
+
+async def test_a_coordinator_without_storage_leaves_the_lease_to_one_that_has_it(journal_services):
+    services = journal_services
+
+    async def problem():
+        return (await services.shard()).problem
+
+    with hold_port() as nobody:
+        cut_off = await services.start_coordinator(storage=f"127.0.0.1:{nobody.number}")
+        await eventually(problem)
+        healthy = await services.start_coordinator()
+
+        assert await ordered(services, await new_commit(services)) == (0, 0)
+        assert (await services.shard()).address == f"127.0.0.1:{healthy.port}"
+        described = await WalMetadataServiceStub(services.metadata).DescribeCoordinators(
+            DescribeCoordinatorsRequest()
+        )
+        assert "storage service" in described.impediments[f"127.0.0.1:{cut_off.port}"]

@@ -3,6 +3,7 @@
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import (
     add_BatchCoordinatorServiceServicer_to_server,
@@ -11,8 +12,10 @@ from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
+from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -20,6 +23,7 @@ from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_coordinator.adapters.metrics import Gauges
 from aquifer_coordinator.adapters.ownership import Ownership
+from aquifer_coordinator.adapters.storage_probe import StorageProbe
 from aquifer_coordinator.domain.shard import ShardOptions, ShardPorts
 from aquifer_coordinator.servicer import BatchCoordinatorServicer
 from aquifer_coordinator.settings import WILDCARD_HOSTS, CoordinatorSettings
@@ -37,11 +41,20 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
     """A coordinator that listens and claims shards. It is ready as a standby too."""
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
-        witness = await enter(DatabaseWitness([]))
+        witness, identity = await enter(DatabaseWitness([])), ClusterIdentity()
         metadata = await enter(
-            connect(settings.metadata.endpoints, settings=settings.metadata.client, witness=witness)
+            connect(
+                settings.metadata.endpoints,
+                settings=settings.metadata.client,
+                witness=witness,
+                identity=identity,
+            )
         )
-        storage = await enter(connect(settings.storage.endpoints, settings=settings.storage.client))
+        storage = await enter(
+            connect(settings.storage.endpoints, settings=settings.storage.client, identity=identity)
+        )
+        probe = StorageProbe(storage)
+        await enter(probe.loop)
         store = GrpcJournalStore(metadata)
         name = f"coordinator {settings.advertised or socket.gethostname()}"
         clocks = await enter(ClockCheck(metadata, SystemClock(), process=name))
@@ -58,12 +71,15 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
             producer_id_expiration_ms=settings.producer_id_expiration_ms,
             await_mirror=settings.await_mirror,
         )
-        ownership = Ownership(store, ports_of, lambda: _address(settings, server.port), options)
+        ownership = Ownership(
+            store, ports_of, lambda: _address(settings, server.port), options, lambda: probe.problem
+        )
         server: GrpcServer = GrpcServer(
             settings.grpc,
             name="coordinator",
             probes={"metadata service": ownership.probe},
             before_draining=ownership.hand_over,
+            guard=IdentityGuard("batch coordinator", identity, partial(refresh_identity, metadata)),
         )
         server.add(
             add_BatchCoordinatorServiceServicer_to_server, BatchCoordinatorServicer(ownership.shard)

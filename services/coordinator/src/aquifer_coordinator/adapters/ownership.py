@@ -17,6 +17,8 @@ from aquifer_coordinator.domain.tail import JournalTail
 _CLAIM_S: Final = 1.0
 _CHECKPOINT_S: Final = 30.0
 _TAKEOVER_WAIT_S: Final = 2.0
+# Coordinators that all fail do not pass the lease around faster than this.
+_STAND_BACK_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
 
 
@@ -29,8 +31,11 @@ class Ownership:
         ports_of: Callable[[str], ShardPorts],
         address: Callable[[], str],
         options: ShardOptions,
+        storage_problem: Callable[[], str] = str,
     ) -> None:
-        """`ports_of` takes the cluster id."""
+        """`ports_of` takes the cluster id. `storage_problem` is empty while the storage service can be used."""
+        self._storage_problem = storage_problem
+        self._last_failure = ("", 0.0)
         self._store = store
         self._ports_of = ports_of
         self._address = address
@@ -135,7 +140,12 @@ class Ownership:
         written = {number: each.written_sequence for number, each in self._terms.items()}
         problem = max((each.problem for each in self._terms.values()), default="")
         asked_s = self._now_s()
-        shards = await self._store.claim(self._id, self._address(), problem[:_PROBLEM_CHARACTERS])
+        shards = await self._store.claim(
+            self._id,
+            self._address(),
+            problem[:_PROBLEM_CHARACTERS],
+            self._impediment()[:_PROBLEM_CHARACTERS],
+        )
         self._claimed_s = asked_s
         infos = {each.shard: each for each in shards.shards}
         self._followed = {each: self._followed[each] for each in infos.keys() & self._followed}
@@ -153,6 +163,14 @@ class Ownership:
                 await self._begin(info, tail, shards)
             else:
                 self._followed[info.shard] = info, tail
+
+    def _impediment(self) -> str:
+        """Why another coordinator should have the leases; usually empty."""
+        if self._terms:
+            failure = max(each.failure for each in self._terms.values())
+            self._last_failure = failure, self._now_s() + _STAND_BACK_S
+        failure, until_s = self._last_failure
+        return self._storage_problem() or (failure if self._now_s() < until_s else "")
 
     async def _begin(self, info: ShardInfo, tail: JournalTail, shards: Shards) -> None:
         term = self._terms[info.shard] = Term(

@@ -32,6 +32,7 @@ class Term:
     Attributes:
         shard: None until the journal is replayed.
         settled: Set once the shard serves, or has failed to.
+        failure: Why the last attempt to take over, or to write the mirror, has failed.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class Term:
         self.shard: Shard | None = None
         self.settled: Final = asyncio.Event()
         self.is_over = False
-        self._failure = ""
+        self.failure = ""
         self._info = info
         self._wal_epoch = wal_epoch
         self._tail: JournalTail | None = tail
@@ -72,7 +73,7 @@ class Term:
     @property
     def problem(self) -> str:
         """Why the shard, or a part of it, cannot be served; usually empty."""
-        return self._failure if self.shard is None else self.shard.problem
+        return self.failure if self.shard is None else self.shard.problem
 
     async def start(self) -> None:
         """Starts the loops."""
@@ -131,11 +132,11 @@ class Term:
                 )
                 await shard.take_over(tail)
         except Exception as error:
-            self._failure = f"the takeover has failed: {error}"
+            self.failure = f"the takeover has failed: {error}"
             raise
         finally:
             self.settled.set()
-        self.shard, self._tail = shard, None
+        self.shard, self._tail, self.failure = shard, None, ""
         logger.info("shard_owned", **self.lease._asdict(), replayed_rounds=len(tail.rounds))
         self._on_changed()
 
@@ -152,8 +153,13 @@ class Term:
 
     async def _write_mirror(self) -> None:
         if self.shard is not None:
-            with foreground():
-                await self.shard.journal.mirror()
+            try:
+                with foreground():
+                    await self.shard.journal.mirror()
+            except AquiferError as error:
+                self.failure = f"it cannot write the journal's mirror: {error.message}"
+                raise
+            self.failure = ""
 
     def _loop(
         self, name: str, body: Callable[[], Awaitable[None]], interval_s: float, retry_s: float

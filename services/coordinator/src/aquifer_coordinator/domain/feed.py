@@ -10,7 +10,7 @@ from typing import Final
 import structlog
 from aquifer_core.bounds.services import COORDINATOR_SESSIONS
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError, UnavailableError
-from aquifer_core.journal.entries import batch_of, split_entries
+from aquifer_core.journal.entries import Marker, batch_of, split_entries
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_name
 from aquifer_core.journal.store import Chunk, JournalStore
@@ -190,15 +190,20 @@ class Feed:
 
 
 def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
-    """Entries from the one that holds an offset up to the first gap, and the offset after them."""
+    """Entries from the one that holds an offset up to the first missing chunk, and the offset after them."""
     parts = []
     for chunk in chunks:
         if chunk.start_offset > offset:
             break
-        if chunk.start_offset == offset:
-            parts.append(chunk.entries)
-        else:
-            parts += _skip_to(chunk.entries, offset)
+        entries = (
+            chunk.entries
+            if chunk.start_offset == offset
+            else b"".join(_skip_to(chunk.entries, offset))
+        )
+        # A rebuild has left a gap here. A copy ignores entries that begin beyond its end.
+        if entries and (first := batch_of(next(split_entries(entries)))).base_offset > offset:
+            parts.append(Marker.padding(offset, first.partition_leader_epoch).encode())
+        parts.append(entries)
         offset = chunk.end_offset
     return b"".join(parts), offset
 

@@ -2,7 +2,7 @@
 
 import itertools
 import secrets
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError
@@ -33,6 +33,7 @@ _IDLE_FLOOR_MS: Final = 180_000
 _NONE: Final = int(Code.NONE)
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
+_UNREADABLE: Final = Result(Code.NOT_ENOUGH_REPLICAS)
 # An earlier attempt may have succeeded.
 _WRONG_EPOCH: Final = Result(Code.REQUEST_TIMED_OUT)
 
@@ -99,13 +100,17 @@ class Sequencer:
             del self.logs[key]
 
     def commit(
-        self, commits: Iterable[Commit], batches: Iterable[RecordBatch], verdict: Verdict
+        self,
+        commits: Iterable[Commit],
+        batches: Iterable[RecordBatch],
+        verdict: Verdict,
+        unreadable: Container[LogKey] = (),
     ) -> list[Result]:
-        """Decides on commits in order. `batches` are their placeholders, from `parse_placeholder`."""
+        """Decides on commits in order. `batches` are their placeholders, from `parse_placeholder`. An `unreadable` log takes none."""
         now_ms = self._clock.now_ms()
         self._busy_epoch = self.wal_epoch
         results = [
-            self._commit(each, batch, verdict, now_ms)
+            _UNREADABLE if each.key in unreadable else self._commit(each, batch, verdict, now_ms)
             for each, batch in zip(commits, batches, strict=True)
         ]
         self.results.forget_indexes()

@@ -159,7 +159,9 @@ class Shard:
                     await verification.read(ids, self._ports.get_transaction)
                     await self._load(keys)
                 self._check_room()
-                results = sequencer.commit(commits, batches, verification.verdict)
+                results = sequencer.commit(
+                    commits, batches, verification.verdict, self.feed.incomplete
+                )
             await self.journal.flush()
         return results
 

@@ -1,0 +1,43 @@
+"""Finds out, before a takeover, whether this process could write the journal's mirror."""
+
+from typing import Any, Final
+
+from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.request_context import untraced
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+_INTERVAL_S: Final = 2.0
+
+
+class StorageProbe:
+    """`loop`, entered by the owner, keeps `problem` current. It causes no request to the bucket."""
+
+    def __init__(self, storage: Channel) -> None:
+        self.problem = ""
+        self.loop = SupervisedLoop("coordinator storage probe", self._check, interval_s=_INTERVAL_S)
+        self._storage = storage
+
+    async def _check(self) -> None:
+        try:
+            with untraced():
+                cause = await self._cause()
+        except AquiferError as error:
+            # A storage service of an earlier release does not let a coordinator ask.
+            cause = "" if error.reason is ErrorReason.PERMISSION_DENIED else error.message
+        self.problem = cause and f"it cannot use the storage service: {cause}"
+
+    async def _cause(self) -> str:
+        health: Any = health_pb2_grpc.HealthStub(self._storage)
+        state = await call_unary(
+            health.Check, health_pb2.HealthCheckRequest(), deadline_s=_INTERVAL_S
+        )
+        if state.status != state.SERVING:
+            return "it is not serving"
+        method = RemoteStorageServiceStub(self._storage).GetCapabilities
+        found = await call_unary(method, GetCapabilitiesRequest(), deadline_s=_INTERVAL_S)
+        return "it is read-only" if found.read_only else found.store_mismatch
