@@ -21,7 +21,6 @@ from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_
 from aquifer_rpc.telemetry.setup import telemetry
 
 from aquifer_broker.app import BrokerNode
-from aquifer_broker.cluster.recovery import DATABASE_REPLACED
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import check_plugins
 from aquifer_broker.config.properties import load_broker_config
@@ -115,7 +114,7 @@ async def _serve(config: BrokerConfig) -> None:
             with collecting_at_intervals():
                 await node.stopping.wait()
         if node.database_replaced:
-            raise InvalidConfigurationError(DATABASE_REPLACED)
+            raise InvalidConfigurationError(node.database_problem)
         if node.superseded:
             raise PreconditionError(
                 f"another broker has registered with node.id={node.config.node_id}; each broker needs a unique id"

@@ -48,7 +48,7 @@ async def start_components(
     """`starting` stops them in the opposite order. `plugins` is None without remote storage."""
     enter = starting.enter_async_context
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
-    coordinators = parts.coordinators(base, peers)
+    coordinators = parts.coordinators(base, peers, await parts.coordinated_markers(starting, base))
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)
@@ -56,7 +56,7 @@ async def start_components(
     if plugins is not None:
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
-        remote = await start_remote_storage(starting, base, plugins, hot)
+        remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),

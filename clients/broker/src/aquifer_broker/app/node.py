@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
@@ -25,6 +26,7 @@ from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 
@@ -90,6 +92,7 @@ class BrokerNode:
         self.hurry = asyncio.Event()
         self.superseded = False
         self.database_replaced = False
+        self.database_problem = DATABASE_REPLACED
         self.failed_scratch: Path | None = None
         self._serving = asyncio.Event()
         self._metadata = metadata
@@ -111,11 +114,12 @@ class BrokerNode:
         async with AsyncExitStack() as starting:
             try:
                 async with asyncio.timeout(None) as self._start_up:
-                    await self._start(starting)
+                    with ClusterIdentity().presented():
+                        await self._start(starting)
             except TimeoutError:
                 if not self.database_replaced:
                     raise
-                raise InvalidConfigurationError(DATABASE_REPLACED) from None
+                raise InvalidConfigurationError(self.database_problem) from None
             finally:
                 self._start_up = None
             self._running = starting.pop_all()
@@ -211,7 +215,7 @@ class BrokerNode:
         witness = DatabaseWitness(
             self.config.lasting_dirs,
             only_beside=META_PROPERTIES_NAME,
-            on_refused=lambda _error: self._database_replaced(),
+            on_refused=self._database_refused,
         )
         await starting.enter_async_context(witness)
         channel = await starting.enter_async_context(
@@ -261,6 +265,11 @@ class BrokerNode:
     def _registered(self, broker_epoch: int) -> None:
         self.services.logs.registered_as(broker_epoch)
         self.services.groups.registered_as(broker_epoch)
+
+    def _database_refused(self, error: AquiferError) -> None:
+        if error.message == USED_STORE:
+            self.database_problem = USED_STORE
+        self._database_replaced()
 
     def _database_replaced(self) -> None:
         if self._start_up is not None and not self.database_replaced:

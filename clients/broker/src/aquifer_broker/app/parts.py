@@ -5,6 +5,9 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 
+from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -16,6 +19,7 @@ from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.classic.values import GroupSettings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
@@ -32,6 +36,7 @@ from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions, TransactionSettings
+from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +134,22 @@ def peer_network(
     )
 
 
-def coordinators(base: Foundation, peers: PeerClient) -> Coordinators:
+async def coordinated_markers(
+    starting: AsyncExitStack, base: Foundation
+) -> CoordinatedMarkers | None:
+    """Any broker may coordinate a transaction with coordinated partitions, even one without remote storage."""
+    if base.metadata_channel is None:
+        return None
+    journal = GrpcJournalStore(base.metadata_channel)
+    client = await starting.enter_async_context(
+        CoordinatorClient(ONLY_SHARD, journal, client_settings(base.config.values))
+    )
+    return CoordinatedMarkers(base.view, client.end_transaction, journal)
+
+
+def coordinators(
+    base: Foundation, peers: PeerClient, markers: CoordinatedMarkers | None
+) -> Coordinators:
     """Builds the coordinators, without starting them."""
     config, metadata = base.config, base.metadata
     configs = GroupConfigs(base.view, config.values)
@@ -162,6 +182,7 @@ def coordinators(base: Foundation, peers: PeerClient) -> Coordinators:
             groups=groups,
             producer_ids=producer_ids,
             peers=peers,
+            coordinated=markers,
             clock=base.clock,
         ),
     )

@@ -14,6 +14,7 @@ from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
 from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
+from aquifer_broker.app.same_cluster import require_same_cluster
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
@@ -26,13 +27,13 @@ from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_broker.tiering.tiering import TieringComponents
 from aquifer_broker.transactions.appender import VerifyingAppender
 from aquifer_broker.transactions.components import Transactions
-from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,9 +56,6 @@ class RemoteStorage:
         if self.wal_store is None:
             return None
         coordinated = await self._connect_coordinator(running, base)
-        transactions.markers.coordinated = CoordinatedMarkers(
-            base.view, coordinated.client.end_transaction
-        )
         diskless = DisklessComponents(
             base.config.read(DisklessSettings),
             node_id=base.config.node_id,
@@ -101,7 +99,11 @@ class RemoteStorage:
 
 
 async def start_remote_storage(
-    running: AsyncExitStack, base: Foundation, plugins: Plugins, hot: HotTraffic
+    running: AsyncExitStack,
+    base: Foundation,
+    plugins: Plugins,
+    hot: HotTraffic,
+    transactions: Transactions,
 ) -> RemoteStorage:
     """Starts tiering; `running` stops it.
 
@@ -110,6 +112,8 @@ async def start_remote_storage(
     """
     config, cluster_id = base.config, base.view.cluster_id or ""
     storage_class, metadata_class = plugins
+    if base.metadata_channel is not None:
+        await require_same_cluster(config, cluster_id)
     keeper = released_tails = None
     if metadata_class.uses_metadata_topic:
         keeper = await _checked_metadata_topic(base, await _connect_metadata(running, base))
@@ -134,6 +138,7 @@ async def start_remote_storage(
         storage_class=storage_class,
         metadata_class=metadata_class,
         hot=hot,
+        led=LedPartitions(config.node_id, base.view, base.partitions, transactions.hanging),
         released_tails=released_tails,
         is_broker_ready=base.is_ready,
     )

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
@@ -29,6 +30,7 @@ class ClusterChange:
     brokers_changed: bool
     configs_changed: bool
     missed_broker: bool = False
+    defaults_changed: bool = False
 
 
 class ClusterView:
@@ -53,6 +55,7 @@ class ClusterView:
         self.wal_epoch = 0
         self.wal_floor = -1
         self.cluster_id: str | None = None
+        self.defaults: tuple[ClusterDefault, ...] = ()
         self._brokers: dict[int, BrokerInfo] = {}
         self._topics: dict[str, TopicInfo] = {}
         self._topics_by_id: dict[KafkaUuid, TopicInfo] = {}
@@ -134,6 +137,8 @@ class ClusterView:
         missed_broker = 0 < self.version < update.removed_broker_epoch
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
+        defaults_changed = update.defaults not in ((), self.defaults)
+        self.defaults = update.defaults or self.defaults
         self.version = update.version
         if update.cluster_id is not None:
             self.cluster_id = update.cluster_id
@@ -144,8 +149,9 @@ class ClusterView:
             brokers_changed=brokers_changed,
             configs_changed=configs_changed,
             missed_broker=missed_broker,
+            defaults_changed=defaults_changed,
         )
-        if changed or deleted or brokers_changed or configs_changed:
+        if changed or deleted or brokers_changed or configs_changed or defaults_changed:
             for listener in tuple(self._listeners):
                 listener(change)
         waiters, self._waiters = self._waiters, []

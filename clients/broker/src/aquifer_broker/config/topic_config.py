@@ -1,10 +1,11 @@
 """Topic configs combined with this broker's defaults."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
 from aquifer_core.config.declared import INTERNAL_KEYS
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.sizes import check_config_sizes
@@ -77,15 +78,26 @@ def check_not_internal(given: Mapping[str, str | None]) -> None:
         raise refusal(key, given[key] or "", "the cluster manages this config; remove it")
 
 
-def effective_log_config(configs: Mapping[str, str], defaults: LogConfig) -> LogConfig:
+def effective_log_config(
+    configs: Mapping[str, str], defaults: LogConfig, of_cluster: Sequence[ClusterDefault] = ()
+) -> LogConfig:
     """The configuration of a topic's logs. Never raises, so stored configs cannot keep a log closed.
 
     An invalid value falls back to its default. A topic that sets both compaction and tiering is
     not tiered. If only the broker's default asks for compaction, the topic stays tiered, because
     its remote data would otherwise be lost. Each case logs a warning. A fallback never deletes
-    what the topic may be meant to keep: it pauses expiration instead.
+    what the topic may be meant to keep: it pauses expiration instead. So does a default that is disputed,
+    or that this broker does not share with the cluster, as before it registers.
     """
-    config, must_keep = defaults, False
+    config = defaults
+    must_keep = any(
+        (
+            each.dispute
+            or each.value != default_text(getattr(defaults, each.key.replace(".", "_"), None))
+        )
+        and relies_on(each.key, configs, of_cluster)
+        for each in of_cluster
+    )
     implied = implied_configs(configs)
     configs = {key: configs[key] for key in TOPIC_DEFINITIONS if key in configs}
     for key, value in {**configs, **implied}.items():

@@ -230,7 +230,7 @@ class Materialiser:
         try:
             async with self._shared.memory.hold(segment.size_of(batches)):
                 with telemetry.read_span(self._log.topic_id_partition, segment, batches):
-                    return await self._assemble(segment, batches)
+                    data = await self._assemble(segment, batches)
         except (AquiferError, TimeoutError) as error:
             outcome = "unavailable"
             if isinstance(error, RemoteResourceNotFoundError | CorruptDataError):
@@ -245,7 +245,21 @@ class Materialiser:
             )
             telemetry.READ_ERRORS.add(1, {semconv.OUTCOME.key: outcome})
             logger.error("wal_read_failed", error=message)
+            if outcome != "unavailable":
+                self._note_loss(segment, batches.start, message)
             raise RemoteStorageUnavailableError(message) from error
+        stop = segment.limited(batches, len(data)).stop
+        self._log.losses.note_read(range(segment.offsets[batches.start], segment.offsets[stop]))
+        return data
+
+    def _note_loss(self, segment: DisklessSegment, number: int, cause: str) -> None:
+        """An accepted loss takes effect only now, so that a file that was put back is still read."""
+        log, last_offset = self._log, segment.offsets[number + 1] - 1
+        lost = [each.offsets for each in log.losses.gaps() if each.accepted]
+        if any(last_offset in each for each in lost):
+            log.diskless.give_up(segment, lost)
+        else:
+            log.losses.note_unreadable(last_offset, cause)
 
     async def _assemble(self, segment: DisklessSegment, batches: range) -> bytearray:
         """Stops before a batch that cannot be read, and raises if that is the first."""

@@ -30,6 +30,7 @@ from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.log.diskless.scratch import create_scratch_log
+from aquifer_broker.log.losses import Losses
 from aquifer_broker.log.producers.snapshots import write_snapshot
 from aquifer_broker.log.reader import (
     local_aborted_transactions,
@@ -87,6 +88,7 @@ class PartitionLog:
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
         self.diskless = DisklessLog(state, self._guard)
         self.usage = LogUsage(state)
+        self.losses = Losses()
         self.checked_epoch = -1
         self._waiters = LogWaiters()
         self._resources = resources

@@ -1,11 +1,13 @@
 """Reconciles local logs with the cluster metadata and tracks partition leadership."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -293,6 +295,8 @@ class HostedPartitions:
             for each in topic.partitions:
                 self._demanded.discard(topic.id_of(each.partition))
                 self._forget(topic.id_of(each.partition))
+        if change.defaults_changed:
+            self._dirty.update(dict.fromkeys(self._view.topics))
         topics = change.topics
         if self._broker_epoch != self._view.broker_epoch:
             self._broker_epoch = self._view.broker_epoch
@@ -397,7 +401,7 @@ class HostedPartitions:
     ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
         for name in names:
             if (topic := self._view.topic(name)) is not None:
-                config = effective_log_config(topic.configs, self._defaults)
+                config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
                 self._logs.update_topic_config(name, config)
                 for each in topic.partitions:
                     yield topic.id_of(each.partition), config
@@ -437,6 +441,7 @@ class HostedPartitions:
                 raise
             if (current := self._current(topic_id_partition)) is None:
                 return False
+            log.losses.gaps = partial(self._gaps_of, topic_id_partition)
             hosted = self._hosted[key] = Partition(log, current, self._context)
             hosted.was_read = topic_id_partition in self._demanded
             self._demanded.discard(topic_id_partition)
@@ -457,6 +462,7 @@ class HostedPartitions:
             log = await self._logs.open_log(
                 topic_id_partition, config, replicated=True, is_new=is_new
             )
+            log.losses.gaps = partial(self._gaps_of, topic_id_partition)
         await log.wait_restructured()
         if self._current(topic_id_partition) != info:
             # It changed concurrently and will be applied again.
@@ -489,6 +495,14 @@ class HostedPartitions:
         if hosted.is_leader:
             await log.save_leader_epochs()
         return hosted.role is not Role.INACTIVE
+
+    def _gaps_of(self, topic_id_partition: TopicIdPartition) -> Sequence[Gap]:
+        topic = self._view.topic_by_id(topic_id_partition.topic_id)
+        return [
+            each
+            for each in (topic.gaps if topic else ())
+            if each.partition == topic_id_partition.partition
+        ]
 
     def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)

@@ -11,6 +11,8 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.identity_guard import IdentityGuard
 from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -24,12 +26,14 @@ from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.copy.log_usage import LogUsages
+from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
+from aquifer_broker.tiering.reads.outcomes import SegmentOutcomes
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.rate_limit import RateLimitedFetchPath
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
@@ -87,6 +91,7 @@ class TieringComponents:
         storage_class: type[RemoteStorageManager],
         metadata_class: type[RemoteLogMetadataManager],
         hot: HotTraffic,
+        led: LedPartitions,
         released_tails: ReleasedTails | None = None,
         make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure,
         is_broker_ready: Callable[[], bool] = lambda: True,
@@ -111,6 +116,7 @@ class TieringComponents:
         self._storage_class = storage_class
         self._metadata_class = metadata_class
         self._hot = hot
+        self._led = led
         self._released_tails = released_tails
         self._make_backpressure = make_backpressure
         self._is_broker_ready = is_broker_ready
@@ -204,7 +210,11 @@ class TieringComponents:
             hosted=roles.roles,
             delete_when_stopped=roles.lost_tiering_with_deletion,
         )
-        self.remote_log = TieredRemoteLog(manager, reads, announcer, stalls, metadata)
+        outcomes = SegmentOutcomes(metadata, storage)
+        starting.push_async_callback(outcomes.close)
+        self.remote_log = TieredRemoteLog(
+            manager, reads, announcer, stalls, metadata, outcomes=outcomes
+        )
         self.reconfigure(config)
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)
@@ -242,10 +252,13 @@ class TieringComponents:
 
     def _broker_log_server(self) -> GrpcServer:
         settings = server_settings(self._config.values, self._settings.listener)
-        server = GrpcServer(settings, name="broker log", is_process_ready=self._is_broker_ready)
+        guard = IdentityGuard("broker", ClusterIdentity.current() or ClusterIdentity())
+        server = GrpcServer(
+            settings, name="broker log", is_process_ready=self._is_broker_ready, guard=guard
+        )
         server.add(
             add_BrokerLogServiceServicer_to_server,
-            BrokerLogServicer(self.broker_logs, self.log_usages),
+            BrokerLogServicer(self.broker_logs, self.log_usages, self._led),
         )
         return server
 

@@ -18,6 +18,7 @@ from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions import metrics
 from aquifer_broker.transactions.appender import VerifyingAppender
+from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.hanging import HangingTransactions, is_held_back
@@ -51,6 +52,7 @@ class Transactions:
         producer_ids: ProducerIdAllocator,
         peers: PeerClient,
         clock: Clock,
+        coordinated: CoordinatedMarkers | None = None,
     ) -> None:
         self.settings = settings
         self._view = view
@@ -58,7 +60,7 @@ class Transactions:
         self._partitions = partitions
         self._groups = groups
         self._clock = clock
-        self.markers = MarkerWriter(partitions, clock)
+        self.markers = MarkerWriter(partitions, clock, coordinated)
         self.coordinator = TransactionCoordinator(
             log,
             view=view,
@@ -105,6 +107,7 @@ class Transactions:
                 async with (
                     sweep,
                     hanging,
+                    self.coordinator.completions,
                     SupervisedLoop("transactional id expiry", self._expire, interval_s=expiry_s),
                 ):
                     yield

@@ -1,13 +1,17 @@
 """Markers of coordinated partitions, which any broker sends straight to the batch coordinator."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import TypeVar
 
 import structlog
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.commits import EndRequest, Result
-from aquifer_core.journal.logs import LogKey, log_key
+from aquifer_core.journal.logs import ONLY_SHARD, LogKey, log_key
+from aquifer_core.journal.store import JournalStore
+from aquifer_rpc.errors import is_unimplemented
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
@@ -18,10 +22,16 @@ logger = structlog.get_logger(__name__)
 EndTransaction = Callable[[Sequence[LogKey], EndRequest], Awaitable[list[Result]]]
 
 
+K = TypeVar("K")
+
+
 class CoordinatedMarkers:
     """Sends the markers of one transaction in as few requests as possible."""
 
-    def __init__(self, view: ClusterView, end_transaction: EndTransaction) -> None:
+    def __init__(
+        self, view: ClusterView, end_transaction: EndTransaction, journal: JournalStore
+    ) -> None:
+        self._journal = journal
         self._view = view
         self._end_transaction = end_transaction
 
@@ -35,9 +45,21 @@ class CoordinatedMarkers:
             and is_coordinated(topic.configs)
         }
 
-    async def end(
-        self, request: MarkerRequest, logs: Mapping[PartitionName, LogKey]
-    ) -> dict[PartitionName, MarkerResult]:
+    async def end_in_deleted(
+        self, request: MarkerRequest, partitions: Collection[TopicIdPartition]
+    ) -> dict[TopicIdPartition, MarkerResult]:
+        """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
+        keys = {log_key(each.topic_id, each.partition): each for each in partitions}
+        try:
+            kept = await self._journal.logs(ONLY_SHARD, keys)
+        except AquiferError as error:
+            if is_unimplemented(error):  # an earlier release, which has no journal
+                return {}
+            logger.warning("deleted_logs_not_listed", error=str(error))
+            return dict.fromkeys(partitions, MarkerResult(ErrorCode.coordinator_not_available))
+        return await self.end(request, {keys[each.key]: each.key for each in kept})
+
+    async def end(self, request: MarkerRequest, logs: Mapping[K, LogKey]) -> dict[K, MarkerResult]:
         """Makes one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later."""
         end = EndRequest(
             *request.producer, request.coordinator_epoch, request.batch_epoch, request.commit

@@ -15,9 +15,11 @@ from aquifer_core.cluster_metadata.transactions import (
     Transaction,
     TransactionLog,
 )
+from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_rpc.process.supervised import SupervisedLoop
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
@@ -37,6 +39,7 @@ MAX_ID_BYTES: Final = TRANSACTIONAL_ID.most
 # An id weighs 1, and 1 more for every few partitions that it has or remembers.
 _CACHE_WEIGHT: Final = 100_000
 _COMPLETION_WAIT_S: Final = 1.0
+_STORE_COMPLETION_S: Final = 0.2
 _MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
 
 _Transition = Callable[[Transaction | None, int], Transaction]
@@ -47,7 +50,8 @@ class TransactionCoordinator:
     """Coordinates the transactional ids that hash to this broker, as group ids do. Requests raise `TransactionError`.
 
     Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is recorded in memory and stored with the
-    id's next write or by `sweep`. A successor may therefore repeat markers, which is harmless: no transaction starts without a write.
+    id's next write, or soon by the loop `completions`, because the cluster manifest waits for it. A successor may therefore repeat
+    markers, which is harmless: no transaction starts without a write.
     """
 
     def __init__(
@@ -70,6 +74,10 @@ class TransactionCoordinator:
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._completions: dict[str, asyncio.Task[None]] = {}
+        self._unstored: dict[str, Transaction] = {}
+        self.completions = SupervisedLoop(
+            "transaction completions", self._store_completions, interval_s=60, backoff_max_s=1
+        )
         placement.on_moved(self._forget_moved)
 
     async def close(self) -> None:
@@ -274,20 +282,49 @@ class TransactionCoordinator:
                 if self._cache.get(key) is not state:
                     return
                 if not failed:
-                    self._cache[key] = transitions.complete(state, ended)
+                    self._cache[key] = self._unstored[key] = transitions.complete(state, ended)
+                    self.completions.wake()
                     return
                 if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
                     failed.values()
                 ):
                     # A request without a response may still arrive, and must not end the producer's next transaction.
-                    state = await self._store(
-                        replace(state, coordinator_epoch=state.coordinator_epoch + 1)
-                    )
+                    try:
+                        state = await self._store(
+                            replace(state, coordinator_epoch=state.coordinator_epoch + 1)
+                        )
+                    except ConcurrentUpdateError:
+                        await self._acquire_again(key)
+                        return
             if attempt % 60 == 10:
                 errors = {str(partition): code.name for partition, code in failed.items()}
                 logger.warning("transaction_markers_delayed", transactional_id=key, errors=errors)
             remaining = set(failed)
             await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
+
+    async def _store_completions(self) -> None:
+        """Those that the producer's next transaction does not store first. `sweep` makes up for a failure."""
+
+        async def store(key: str, state: Transaction) -> None:
+            async with self._lock(key):
+                if self._cache.get(key) is state:
+                    try:
+                        await self._store(state)
+                    except ConcurrentUpdateError:
+                        await self._acquire_again(key)
+
+        due, self._unstored = self._unstored, {}
+        await asyncio.sleep(_STORE_COMPLETION_S if due else 0)
+        for outcome in await asyncio.gather(
+            *itertools.starmap(store, due.items()), return_exceptions=True
+        ):
+            if outcome is not None:
+                raise outcome
+
+    async def _acquire_again(self, key: str) -> None:
+        """The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
+        if not self._placement.refusal(key):
+            await self._acquire(key)
 
     async def _scan(self, *, unfinished_only: bool) -> AsyncIterator[Transaction]:
         async for page in self._log.scan(unfinished_only=unfinished_only):

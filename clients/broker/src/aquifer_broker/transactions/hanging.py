@@ -1,19 +1,19 @@
 """Detects open transactions that no coordinator will end."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import NamedTuple
 
 import structlog
-from aquifer_core.cluster_metadata.transactions import Transaction, TransactionLog
-from aquifer_core.errors import AquiferError
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction, TransactionLog
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
-from aquifer_broker.transactions.lost_markers import Fate, abort_command, fate_of
+from aquifer_broker.transactions.lost_markers import Fate, abort_command, decided_by, fate_of
 from aquifer_broker.transactions.markers import MarkerWriter
-from aquifer_broker.transactions.transitions import batch_epoch
 
 logger = structlog.get_logger(__name__)
 
@@ -39,10 +39,49 @@ class HangingTransactions:
         self._partitions = partitions
         self._log = log
         self._markers = markers
+        self._lock = asyncio.Lock()
         self._previously_open: set[OpenTransaction] = set()
 
     async def check(self) -> None:
         """Updates `found` and logs its new members."""
+        async with self._lock:
+            await self._check()
+
+    async def end(
+        self, is_meant: Callable[[OpenTransaction], bool], *, commit: bool
+    ) -> list[TopicIdPartition]:
+        """Ends hanging transactions as an operator has decided, and returns their partitions.
+
+        Raises:
+            UnavailableError: A marker was not written.
+        """
+        async with self._lock:
+            await self._check()
+            meant = list(filter(is_meant, self.found))
+            for each in meant:
+                await self._end(each, commit=commit)
+                self.found.discard(each)
+        return [each.partition for each in meant]
+
+    async def _end(self, each: OpenTransaction, *, commit: bool) -> None:
+        name = each.partition.topic, each.partition.partition
+        hosted = self._partitions.get(*name)
+        entry = hosted and hosted.log.producer(each.producer_id)
+        if entry and entry.txn_first_offset == each.start_offset:
+            # These epochs fence no writer.
+            producer, epoch = (
+                ProducerIdentity(each.producer_id, entry.epoch),
+                max(entry.coordinator_epoch, 0),
+            )
+            codes = await self._markers.write(
+                producer, [name], commit=commit, coordinator_epoch=epoch
+            )
+            if codes[name]:
+                raise UnavailableError(
+                    f"the marker for {each.partition} was not written: {codes[name].name.upper()}"
+                )
+
+    async def _check(self) -> None:
         for each, partition in self._open().items():
             await self._restore(partition, each, None)
         now_open = self._open()
@@ -58,6 +97,12 @@ class HangingTransactions:
         abandoned -= await self._behind(abandoned - self.found)
         abandoned.intersection_update(self._open())
         for each in abandoned - self.found:
+            entry = suspects[each].log.producer(each.producer_id)
+            if entry is not None and entry.txn_committed is not None:
+                # Only now does a copy know that the journal lacks the marker.
+                await self._end(each, commit=entry.txn_committed)
+                abandoned.remove(each)
+                continue
             logger.error(
                 "hanging_transaction",
                 partition=str(each.partition),
@@ -75,7 +120,7 @@ class HangingTransactions:
             fate = fate_of(
                 suspects[each].log,
                 each.producer_id,
-                current_epoch=batch_epoch(state),
+                current_epoch=state.batch_epoch,
                 last=LastEnded(state.last_ended).get(each.partition),
             )
             if each.partition in state.partitions and fate is Fate.CURRENT:
@@ -95,6 +140,8 @@ class HangingTransactions:
         known: set[OpenTransaction] = set()
         async for state, each in self._states(abandoned, unfinished_only=False):
             last = LastEnded(state.last_ended).get(each.partition)
+            if each.partition in state.partitions and (decision := state.recovered_decision):
+                last = decided_by(decision, abandoned[each].log, last)
             if await self._restore(abandoned[each], each, last):
                 known.add(each)
         return known

@@ -2,6 +2,8 @@
 
 from enum import Enum, auto
 
+from aquifer_core.cluster_metadata.transactions import Decision
+
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.transactions.last_ended import Ended, Position
 
@@ -48,6 +50,19 @@ def fate_of(
     if entry.epoch < current_epoch or (last is not None and start <= last.position):
         return Fate.UNKNOWN
     return Fate.CURRENT
+
+
+def decided_by(decision: Decision, log: PartitionLog, last: Ended | None) -> Ended | None:
+    """The producer's open transaction with its outcome if a recovered decision is about it, otherwise `last`."""
+    producer_id = decision.producer_id
+    entry, start = log.producer(producer_id), open_position(log, producer_id)
+    if entry is None or start is None or fate_of(log, producer_id, last=last) is not Fate.CURRENT:
+        return last
+    return (
+        Ended(start, decision.committed)
+        if decision.decides(entry.epoch, entry.coordinator_epoch)
+        else last
+    )
 
 
 def abort_command(log: PartitionLog, start_offset: int) -> str:

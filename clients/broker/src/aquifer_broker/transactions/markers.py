@@ -1,7 +1,7 @@
 """Transaction markers: sent by the coordinator, appended by partition leaders."""
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -49,7 +49,6 @@ from aquifer_broker.transactions.marker_messages import (
     encode_results,
 )
 from aquifer_broker.transactions.requests import PeerPool, by_topic
-from aquifer_broker.transactions.transitions import batch_epoch
 
 logger = structlog.get_logger(__name__)
 
@@ -68,11 +67,16 @@ class MarkerWriter:
     """Appends markers to the partitions that this broker leads.
 
     Attributes:
-        coordinated: Takes those of coordinated partitions, if this broker has remote storage.
+        coordinated: Takes those of coordinated partitions, if the cluster has a metadata service.
     """
 
-    def __init__(self, partitions: HostedPartitions, clock: Clock) -> None:
-        self.coordinated: CoordinatedMarkers | None = None
+    def __init__(
+        self,
+        partitions: HostedPartitions,
+        clock: Clock,
+        coordinated: CoordinatedMarkers | None = None,
+    ) -> None:
+        self.coordinated = coordinated
         self._partitions = partitions
         self._clock = clock
         self._guards: dict[tuple[Partition, int], set[asyncio.Event]] = {}
@@ -263,13 +267,16 @@ class MarkerSender:
         NETWORK_EXCEPTION means that there was no response.
         """
         by_leader: dict[int, list[TopicIdPartition]] = {}
+        deleted = []
         for each in partitions:
             topic = self._view.topic_by_id(each.topic_id)
             info = topic.partition(each.partition) if topic else None
             is_deleted = info is None and self._view.version >= state.cluster_version
             if topic and info and self._local.coordinated and is_coordinated(topic.configs):
                 by_leader.setdefault(self._node_id, []).append(each)
-            elif not is_deleted:
+            elif is_deleted:
+                deleted.append(each)
+            else:
                 by_leader.setdefault(info.leader if info else NO_LEADER, []).append(each)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)
@@ -284,6 +291,11 @@ class MarkerSender:
                     failed[each] = result.code
                 elif result.ended is not None:
                     ended[each] = result.ended
+        if deleted and self._local.coordinated:
+            kept = await self._local.coordinated.end_in_deleted(_request(state, {}), deleted)
+            failed |= {
+                each: result.code for each, result in kept.items() if result.code not in _FINAL
+            }
         return failed, ended
 
     async def _write(
@@ -293,12 +305,8 @@ class MarkerSender:
         leader: int,
         partitions: list[TopicIdPartition],
     ) -> dict[PartitionName, MarkerResult]:
-        request = MarkerRequest(
-            producer=state.marker_producer,
-            commit=state.phase is TransactionPhase.PREPARE_COMMIT,
-            coordinator_epoch=state.coordinator_epoch,
-            batch_epoch=batch_epoch(state),
-            partitions={(each.topic, each.partition): last_ended.get(each) for each in partitions},
+        request = _request(
+            state, {(each.topic, each.partition): last_ended.get(each) for each in partitions}
         )
         if leader == self._node_id:
             return await self._local.end(request)
@@ -335,3 +343,13 @@ class MarkerSender:
             for topic in response.markers[0].topics
             for each in topic.partitions
         }
+
+
+def _request(state: Transaction, partitions: Mapping[PartitionName, Ended | None]) -> MarkerRequest:
+    return MarkerRequest(
+        producer=state.marker_producer,
+        commit=state.phase is TransactionPhase.PREPARE_COMMIT,
+        coordinator_epoch=state.coordinator_epoch,
+        batch_epoch=state.batch_epoch,
+        partitions=partitions,
+    )

@@ -10,6 +10,7 @@ from typing import Final
 
 from aquifer_core.bounds.coordination import TRANSACTION_PARTITIONS
 from aquifer_core.cluster_metadata.transactions import (
+    COMPLETED,
     NO_PRODUCER,
     PREPARED,
     ProducerIdentity,
@@ -138,21 +139,12 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
     return replace(_prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), timed_out=True)
 
 
-def batch_epoch(current: Transaction) -> int:
-    """The producer epoch in the batches of an unfinished transaction."""
-    if current.phase is Phase.ONGOING:
-        return current.producer.epoch
-    is_bumped = current.marker_producer != current.previous_producer
-    return current.marker_producer.epoch - is_bumped
-
-
 def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended]) -> Transaction:
     """Every partition of a prepared transaction has its marker; `ended` says where the transaction is in them."""
     previous = current.previous_producer
-    committed = current.phase is Phase.PREPARE_COMMIT
     return replace(
         current,
-        phase=Phase.COMPLETE_COMMIT if committed else Phase.COMPLETE_ABORT,
+        phase=COMPLETED[current.phase],
         previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
         last_ended=LastEnded(current.last_ended).encode_with(ended),

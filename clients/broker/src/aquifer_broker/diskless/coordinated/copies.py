@@ -224,6 +224,7 @@ class Copies:
             self._pause(copy, None)
         else:
             copy.updated_in = self._session.requests
+            copy.log.losses.load_failure = ""
             if update.version < 0 and not update.entries:
                 # The coordinator did not find them, and asking again at once would spin.
                 self._pause(copy, None)
@@ -280,4 +281,5 @@ def _unavailable(copy: Copy, what: str) -> UnavailableError:
 def _log_failure(copy: Copy, error: Exception) -> None:
     if not copy.is_closed:
         partition = str(copy.log.topic_id_partition)
-        logger.warning("copy_not_updated", partition=partition, error=str(error) or "timed out")
+        copy.log.losses.load_failure = cause = str(error) or "timed out"
+        logger.warning("copy_not_updated", partition=partition, error=cause)

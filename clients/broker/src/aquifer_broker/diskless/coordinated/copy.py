@@ -3,11 +3,12 @@
 It never runs ahead of the journal: its records and its log start come only from the coordinator's updates.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import Final
 
 from aquifer_core.errors import CorruptDataError, NotLeaderError
+from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.entries import Bounds, batch_of, split_entries
 from aquifer_core.journal.following import Position, Update
@@ -178,7 +179,9 @@ class Copy:
                 )
             # The log start is inside this batch, which is copied whole.
             await log.truncate_fully_and_start_at(base_offset, admit=self._admit)
-        for run in _runs(batches, log.config.segment_bytes // _APPENDS_PER_SEGMENT):
+        for run in _runs(
+            list(_filled(batches, self._last)), log.config.segment_bytes // _APPENDS_PER_SEGMENT
+        ):
             await log.append(
                 run[0] if len(run) == 1 else b"".join([each.data for each in run]),
                 leader_epoch=leader_epoch,
@@ -190,6 +193,14 @@ class Copy:
     def _admit(self) -> None:
         if self.is_closed:
             raise NotLeaderError(f"{self.log.topic_id_partition} has left this broker")
+
+
+def _filled(batches: Iterable[RecordBatch], last: RecordBatch | None) -> Iterator[RecordBatch]:
+    """With fillers in the gaps that a rebuild has left, so that segments adjoin and a fetch inside a gap moves on."""
+    for each in batches:
+        while last is not None and (gap := range(last.next_offset, each.base_offset)):
+            yield (last := filler(gap, last.partition_leader_epoch))
+        yield (last := each)
 
 
 def _runs(batches: Sequence[RecordBatch], most_bytes: int) -> Iterator[Sequence[RecordBatch]]:

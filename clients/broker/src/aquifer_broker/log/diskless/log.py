@@ -1,9 +1,10 @@
 """The diskless part of a partition log: references to WAL files, their release, and record reads."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Container, Iterable
 from typing import Protocol
 
+from aquifer_core.cluster_metadata.gaps import merged
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -119,6 +120,31 @@ class DisklessLog:
                 segment.check()
                 files.update(filter(None, segment.files[segment.number_of(self.released_offset) :]))
         return frozenset(files)
+
+    def offsets_in(self, files: Container[WalFileId | None]) -> list[range]:
+        """The committed offsets that are neither tiered nor deleted, and that these files hold."""
+        first = max(self.released_offset, self._state.log_start_offset)
+        return merged(
+            range(
+                max(first, segment.offsets[number]),
+                min(segment.offsets[number + 1], self._state.high_watermark),
+            )
+            for segment in self.segments
+            for number, file in enumerate(segment.files)
+            if file in files
+        )
+
+    def give_up(self, segment: DisklessSegment, lost: Iterable[range]) -> None:
+        """Serves and tiers fillers for the batches of a segment that end in these offsets. Reads in progress are repeated."""
+        if self._state.segments.diskless.get(segment.segment) is segment:
+            numbers = (
+                number
+                for each in lost
+                for number in range(segment.number_of(each.start), segment.number_of(each.stop))
+                if segment.files[number]
+            )
+            with self._guard:
+                self._state.segments.diskless[segment.segment] = segment.without(numbers)
 
     def find(self, stored: Coordinates) -> AppendInfo | None:
         """The result of an earlier commit."""

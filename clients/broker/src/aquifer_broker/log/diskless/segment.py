@@ -1,12 +1,16 @@
 """A segment of placeholders and control batches, with a summary that is rebuilt from its file."""
 
+import copy
 from array import array
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
+from itertools import accumulate, pairwise
 from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of, is_placeholder
 
@@ -29,7 +33,7 @@ class DisklessSegment:
     Attributes:
         offsets: Base offset of each batch, then the end offset.
         logical_positions: Position of each batch once materialised, then the total size.
-        files: WAL file of each batch; None for a control batch.
+        files: WAL file of each batch; None for a control batch, and for one that is given up.
         newest_epoch: Highest WAL epoch of the files; -1 if there are none.
         started_ms: When the first placeholder was appended, or a later time after a restart.
     """
@@ -44,6 +48,7 @@ class DisklessSegment:
         self.newest_epoch = -1
         self._positions = array("q", [0])
         self._digests = bytearray()
+        self._fillers: dict[int, RecordBatch] = {}
         self._latest_by_writer: dict[int, Coordinates] = {}
 
     @classmethod
@@ -64,6 +69,25 @@ class DisklessSegment:
         except CorruptRecordError as error:
             logger.error("segment_corrupt", path=str(segment.log_file.path), error=str(error))
         return found
+
+    def without(self, numbers: Iterable[int]) -> "DisklessSegment":
+        """A summary to replace this one, in which fillers stand for these batches. The file stays as it is. Blocks."""
+        other = DisklessSegment(self.segment, self.started_ms)
+        vars(other).update(
+            {name: copy.copy(value) for name, value in vars(self).items() if name != "segment"}
+        )
+        sizes = [end - start for start, end in pairwise(self.logical_positions)]
+        for number in numbers:
+            (lost,) = self.read(range(number, number + 1))
+            batch = filler(range(lost.base_offset, lost.next_offset), lost.partition_leader_epoch)
+            other._fillers[number], other.files[number], sizes[number] = (
+                batch,
+                None,
+                batch.size_bytes,
+            )
+            other.max_timestamps[number] = batch.max_timestamp_ms
+        other.logical_positions = array("q", accumulate(sizes, initial=0))
+        return other
 
     @property
     def is_complete(self) -> bool:
@@ -136,7 +160,7 @@ class DisklessSegment:
             raise CorruptRecordError(f"{self.segment.log_file.path} is corrupt after {start}")
         for batch in found:
             validate_crc(batch)
-        return found
+        return list(map(self._fillers.get, batches, found)) if self._fillers else found
 
     def __contains__(self, wanted: Coordinates) -> bool:
         is_latest = self._latest_by_writer.get(wanted.file.broker_id) == wanted

@@ -85,8 +85,8 @@ def _policy(state: LogState) -> LocalRetentionPolicy:
     return LocalRetentionPolicy(
         retention_ms=config.effective_local_retention_ms,
         retention_bytes=config.effective_local_retention_bytes,
-        # Deleting the local copy of a remote segment loses nothing, so it continues during a pause.
-        delete=config.delete and (config.copied_to_remote or not config.aquifer_expiration_paused),
+        # Deleting the local copy of a remote segment loses nothing, so neither a pause nor the policy stops it.
+        delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
         copied_to_remote=config.copied_to_remote,
         log_start_offset=state.log_start_offset,
         start_offset=(

@@ -2,26 +2,36 @@
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Final
 
 import grpc.aio
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceServicer
 from aquifer_core.bounds.services import LOG_DESCRIPTIONS
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
+from aquifer_rpc.convert.health import gap_to_pb
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.log_usage import LogUsages
+from aquifer_broker.tiering.led_partitions import LedPartitions
+from aquifer_broker.transactions.hanging import OpenTransaction
 
 Context = grpc.aio.ServicerContext[Any, Any]
+
+_MAX_FILES: Final = 20_000
 
 
 class BrokerLogServicer(BrokerLogServiceServicer):
     """Serves `aquifer.broker.v1`."""
 
-    def __init__(self, logs: BrokerLogs, usages: LogUsages | None = None) -> None:
+    def __init__(
+        self, logs: BrokerLogs, usages: LogUsages | None = None, led: LedPartitions | None = None
+    ) -> None:
+        self._led = led
         self._logs = logs
         self._usages = usages
 
@@ -44,6 +54,51 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this server lists no usage")
         async for page in self._usages.pages(request.topic):
             yield page
+
+    async def ListLedOffsets(
+        self, request: pb.ListLedOffsetsRequest, context: Context
+    ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
+        led = await self._require_led(context)
+        async for page in led.pages(request.topic, request.cluster_version):
+            yield page
+
+    async def FindWalOffsets(
+        self, request: pb.FindWalOffsetsRequest, context: Context
+    ) -> pb.FindWalOffsetsResponse:
+        led, where = (
+            await self._require_led(context),
+            convert.tip_from_pb(request.topic_id_partition),
+        )
+        log = led.diskless_log(where)
+        if not request.files:
+            return pb.FindWalOffsetsResponse(files=map(str, sorted(log.references())[:_MAX_FILES]))
+        found = log.offsets_in(set(map(WalFileId.parse, request.files)))
+        return pb.FindWalOffsetsResponse(
+            gaps=[gap_to_pb(Gap(where.partition, each.start, each.stop)) for each in found]
+        )
+
+    async def EndHangingTransactions(
+        self, request: pb.EndHangingTransactionsRequest, context: Context
+    ) -> pb.EndHangingTransactionsResponse:
+        def is_meant(each: OpenTransaction) -> bool:
+            return (
+                each.producer_id == request.producer_id
+                and request.topic in ("", each.partition.topic)
+                and (
+                    not request.HasField("partition")
+                    or request.partition == each.partition.partition
+                )
+            )
+
+        ended = await (await self._require_led(context)).hanging.end(
+            is_meant, commit=request.commit
+        )
+        return pb.EndHangingTransactionsResponse(partitions=map(convert.tip_to_pb, ended))
+
+    async def _require_led(self, context: Context) -> LedPartitions:
+        if self._led is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this server knows no leaders")
+        return self._led
 
     async def CopySegment(
         self, request: pb.CopySegmentRequest, context: Context

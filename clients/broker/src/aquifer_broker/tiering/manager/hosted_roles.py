@@ -1,6 +1,7 @@
 """Leader and follower roles of this broker's tiered partitions."""
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
@@ -51,6 +52,15 @@ class HostedRoles:
         return hosted
 
     def _config(self, config: LogConfig) -> TopicConfig:
+        if not config.delete:
+            # Also the manager's own limits give way to a topic's.
+            config = replace(
+                config,
+                retention_ms=-1,
+                retention_bytes=-1,
+                remote_log_retention_minutes=-1,
+                remote_log_retention_bytes=-1,
+            )
         return TopicConfig(
             remote_storage_enable=config.tiered,
             retention_ms=config.retention_ms,

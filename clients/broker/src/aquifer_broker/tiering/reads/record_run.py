@@ -6,12 +6,16 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES, LOG_OVERHEAD_BYTES
+from aquifer_core.formats.batches.batch_layout import (
+    BATCH_HEADER_BYTES,
+    LOG_OVERHEAD_BYTES,
+    TRANSACTIONAL_MASK,
+)
 
 Piece = bytes | memoryview
 
-# Base offset, length and last offset delta. Storage has validated the other fields.
-_HEADER: Final = struct.Struct(">qi11xi")
+# Base offset, length, attributes and last offset delta. Storage has validated the other fields.
+_HEADER: Final = struct.Struct(">qi9xhi")
 _BORDER_INTERVAL_BYTES: Final = 64 * 1024
 
 
@@ -21,6 +25,7 @@ class RunPart(NamedTuple):
     pieces: Sequence[Piece]
     size_bytes: int
     end_offset: int
+    may_have_transactions: bool = False
 
 
 class _Border(NamedTuple):
@@ -43,6 +48,7 @@ class RecordRun:
             CorruptRecordError: the bytes are not whole batches.
         """
         self._pieces = pieces
+        self._attributes = 0
         self._starts: list[int] = []
         size_bytes = 0
         for piece in pieces:
@@ -97,7 +103,8 @@ class RecordRun:
             if at + _HEADER.size > len(piece):
                 piece = b"".join(self._cut(position, position + _HEADER.size))
                 at = 0
-            base_offset, length, delta = unpack(piece, at)
+            base_offset, length, attributes, delta = unpack(piece, at)
+            self._attributes |= attributes
             end = position + LOG_OVERHEAD_BYTES + length
             if length < BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES or end > size_bytes:
                 raise _malformed(position)
@@ -105,7 +112,12 @@ class RecordRun:
             position = end
 
     def _between(self, start: int, end: int, end_offset: int) -> RunPart:
-        return RunPart(list(self._cut(start, end)), end - start, end_offset)
+        return RunPart(
+            list(self._cut(start, end)),
+            end - start,
+            end_offset,
+            bool(self._attributes & TRANSACTIONAL_MASK),
+        )
 
     def _cut(self, start: int, end: int) -> Iterator[Piece]:
         number = bisect_right(self._starts, start) - 1

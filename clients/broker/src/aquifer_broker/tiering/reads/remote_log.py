@@ -5,11 +5,14 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
+from aquifer_core.errors import CorruptDataError, OffsetOutOfRangeError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES
+from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.producers.outcomes import distinct_transactions
 from aquifer_core.segment import IsolationLevel
 from cachetools import LRUCache
 
@@ -20,6 +23,7 @@ from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import pieces_until
+from aquifer_broker.tiering.reads.outcomes import SegmentOutcomes
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.record_run import Piece, RecordRun, starts_with_empty_batch
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
@@ -42,8 +46,11 @@ class TieredRemoteLog:
         announcer: Announcer,
         stall_detector: StallDetector,
         metadata: RemoteLogMetadataManager | None = None,
+        *,
+        outcomes: SegmentOutcomes | None = None,
     ) -> None:
-        """Only `max_timestamps` needs `metadata`."""
+        """Only `max_timestamps` needs `metadata`, and only transactional records need `outcomes`."""
+        self._outcomes = outcomes
         self._metadata = metadata
         self._manager = manager
         self._reads = reads
@@ -57,7 +64,7 @@ class TieredRemoteLog:
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
         """Read remote records. If the caller is cancelled, the read continues and fills the cache.
 
-        As in the local log, empty batches at the start are skipped unless no records follow.
+        As in the local log, empty batches at the start are skipped unless no records follow. A recorded gap reads as a filler.
 
         Raises:
             QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
@@ -65,6 +72,29 @@ class TieredRemoteLog:
             OffsetOutOfRangeError, RemoteResourceNotFoundError: the records do not exist or were
                 deleted.
         """
+        log = request.log
+        try:
+            return await self._read_records(request)
+        except (OffsetOutOfRangeError, RemoteResourceNotFoundError, CorruptDataError) as error:
+            # The read may have passed the end of a segment that compaction had emptied.
+            is_unlisted = isinstance(error, OffsetOutOfRangeError)
+            offset = int(error.metadata.get("offset", -1)) if is_unlisted else -1
+            offset = max(offset, request.fetch_offset)
+            if (gap := log.losses.gap_at(offset)) is None:
+                if not is_unlisted:  # the audit reports those
+                    log.losses.note_unreadable(offset, error.message)
+                raise
+        end = min(gap.end_offset, log.local_log_start_offset)
+        if request.isolation is FetchIsolation.TXN_COMMITTED:
+            end = min(end, log.last_stable_offset)
+        lost = range(request.fetch_offset, end)
+        # A consumer checks its position against the epoch of the last batch.
+        epoch = log.leader_epochs.epoch_for_offset(end - 1)
+        return _without_records(
+            request, filler(lost, -1 if epoch is None else epoch) if lost else None
+        )
+
+    async def _read_records(self, request: RemoteReadRequest) -> RemoteRead:
         log, committed = request.log, request.isolation is FetchIsolation.TXN_COMMITTED
         key = (
             log.topic_id_partition,
@@ -95,10 +125,13 @@ class TieredRemoteLog:
                 pieces = run.part(
                     start, request.max_bytes, min_one_batch=request.min_one_batch
                 ).pieces
-            return RemoteRead(
-                records=_chain(pieces),
-                aborted_transactions=_aborted(log, start, read) if committed else None,
-            )
+            aborted = _aborted(log, start, read) if committed else None
+            if aborted is not None and read.part.may_have_transactions and self._outcomes:
+                hidden = await self._outcomes.hidden(log, read.plan.segment)
+                begun = (each for each in hidden if each.first_offset < read.part.end_offset)
+                aborted = distinct_transactions([*aborted, *begun])
+            log.losses.note_read(range(request.fetch_offset, read.part.end_offset))
+            return RemoteRead(records=_chain(pieces), aborted_transactions=aborted)
         return await _read_after_gap(request, empty)
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:

@@ -8,8 +8,14 @@ from typing import Final
 
 import structlog
 from aquifer_core.capabilities.log_start import recorded_log_start
-from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteStorageUnavailableError
-from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.errors import (
+    CorruptDataError,
+    CorruptIndexError,
+    ErrorReason,
+    RemoteResourceNotFoundError,
+    RemoteStorageUnavailableError,
+)
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
@@ -17,6 +23,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.awaited_logs import AwaitedLog
 from aquifer_broker.tiering.restore.remote_part import (
     RemotePart,
+    epochs_named_by,
     fetch_leader_epochs,
     fetch_producer_snapshot,
     find_remote_part,
@@ -26,6 +33,7 @@ from aquifer_broker.tiering.restore.segment_prefix import SegmentPrefix
 logger = structlog.get_logger(__name__)
 
 _LOOKUP_TIMEOUT_S: Final = 15.0
+_LOST: Final = (RemoteResourceNotFoundError, CorruptDataError)
 
 
 class LogRestoration:
@@ -70,7 +78,14 @@ class LogRestoration:
             return
         tip = log.topic_id_partition
         before = log.log_end_offset
-        await self._restart(log, remote, admit)
+        try:
+            await self._restart(log, remote, admit)
+        except _LOST as error:
+            assert remote.last is not None
+            log.losses.note_unreadable(remote.last.end_offset, error.message)
+            await _restart_after_loss(
+                log, remote, remote.end_offset, _last_record_epoch(remote.last), admit
+            )
         logger.warning(
             "log_restored_from_remote",
             partition=str(tip),
@@ -97,20 +112,29 @@ class LogRestoration:
         tip = log.topic_id_partition
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
             segment = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
-        if segment is None:
+        if segment is None and not self._is_lost(log, offset):
             raise RemoteStorageUnavailableError(
                 f"no remote segment of {tip} holds offset {offset} in leader epoch {epoch}",
                 reason=ErrorReason.NOT_READY,
             )
-        if segment.end_offset > offset:
-            await SegmentPrefix(self._metadata, self._storage).restart(
-                log, segment, last_offset=offset, log_start_offset=log_start_offset, admit=admit
+        try:
+            if segment is not None and segment.end_offset > offset:
+                await SegmentPrefix(self._metadata, self._storage).restart(
+                    log, segment, last_offset=offset, log_start_offset=log_start_offset, admit=admit
+                )
+            elif segment is not None:
+                remote = RemotePart(
+                    finished=[segment], newest_epoch=epoch, recorded_start=log_start_offset
+                )
+                await self._restart(log, remote, admit)
+        except _LOST as error:
+            log.losses.note_unreadable(offset, error.message)
+            segment = None
+        if segment is None:
+            remote = replace(
+                await find_remote_part(self._metadata, tip), recorded_start=log_start_offset
             )
-        else:
-            remote = RemotePart(
-                finished=[segment], newest_epoch=epoch, recorded_start=log_start_offset
-            )
-            await self._restart(log, remote, admit)
+            await _restart_after_loss(log, remote, offset + 1, epoch, admit)
         logger.info(
             "follower_bootstrapped_from_remote",
             partition=str(tip),
@@ -133,13 +157,21 @@ class LogRestoration:
         )
         epochs: Sequence[LeaderEpochEntry] = ()
         if below.last is not None:
-            epochs = await fetch_leader_epochs(self._storage, below.last, older)
+            try:
+                epochs = await fetch_leader_epochs(self._storage, below.last, older)
+            except _LOST:
+                epochs = LeaderEpochCache(epochs_named_by(older)).entries
         await log.complete_leader_epochs(epochs)
         logger.info(
             "leader_epochs_completed_from_remote",
             partition=str(log.topic_id_partition),
             epochs={str(epoch): start for epoch, start in log.leader_epochs.as_map().items()},
         )
+
+    def _is_lost(self, log: PartitionLog, offset: int) -> bool:
+        """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not its copy waits."""
+        is_final = log.config.is_coordinated and not self._metadata.uses_metadata_topic
+        return is_final or log.losses.gap_at(offset) is not None
 
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
         """A log start above the log's end must not empty it if the log has records of a later leader than the one that recorded it."""
@@ -172,16 +204,48 @@ class LogRestoration:
         try:
             await restart(producer_snapshot=snapshot)
         except CorruptIndexError as error:
-            # Without the snapshot a retried batch may be duplicated, but without the log nothing is
-            # served.
             logger.error(
                 "remote_producer_snapshot_corrupt",
                 partition=str(log.topic_id_partition),
                 error=error.message,
             )
-            await restart(producer_snapshot=None)
+            assert last is not None
+            # Without the open transactions, their records would count as committed.
+            producers = await SegmentPrefix(self._metadata, self._storage).producers(
+                last, last.end_offset, LeaderEpochCache(epochs), start
+            )
+            await restart(producer_snapshot=producers.to_snapshot())
         if last is not None:
             log.update_highest_offset_in_remote_storage(last.end_offset)
+
+
+async def _restart_after_loss(
+    log: PartitionLog, remote: RemotePart, end_offset: int, epoch: int, admit: Callable[[], None]
+) -> None:
+    """Continues after a lost segment, whose last record was of `epoch`. Metadata supplies the leader epochs.
+
+    The producers are unknown. That reveals no aborted record, because each earlier segment has the outcomes of its transactions.
+    """
+    start = min(remote.start_offset, end_offset)
+    earlier = [each for each in remote.finished if each.start_offset < end_offset]
+    epochs = [
+        each
+        for each in epochs_named_by(earlier)
+        if each.epoch <= epoch and each.start_offset < end_offset
+    ]
+    if not epochs or epochs[-1].epoch < epoch:
+        epochs.append(LeaderEpochEntry(epoch, end_offset - 1 if epochs else start))
+    await log.restart_from_remote(
+        end_offset,
+        log_start_offset=start,
+        epochs=LeaderEpochCache(epochs).entries,
+        producer_snapshot=None,
+        admit=admit,
+    )
+    log.update_highest_offset_in_remote_storage(end_offset - 1)
+    logger.error(
+        "log_continued_after_lost_segment", partition=str(log.topic_id_partition), offset=end_offset
+    )
 
 
 def continues(log: PartitionLog, remote: RemotePart) -> bool:

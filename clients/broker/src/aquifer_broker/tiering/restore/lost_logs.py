@@ -57,7 +57,7 @@ class LostLogs:
         self._restoration = LogRestoration(metadata, storage)
         self._completed = completed
         self._lost: set[TopicIdPartition] = set()
-        self._reasons: dict[TopicIdPartition, str] = {}
+
         self._comparing = SupervisedLoop(
             "comparison with remote storage",
             self._compare,
@@ -186,22 +186,23 @@ class LostLogs:
                     await work(item)
                 except Exception as error:
                     errors.append(error)
-                    self._report(item.topic_id_partition, str(error))
+                    _report(item.log, str(error))
                 else:
-                    self._reasons.pop(item.topic_id_partition, None)
+                    item.log.losses.load_failure = ""
 
         async with asyncio.TaskGroup() as group:
             for item in items:
                 group.create_task(one(item))
         return errors
 
-    def _report(self, topic_id_partition: TopicIdPartition, reason: str) -> None:
-        """Log once per new reason; the loop logs repeated failures itself."""
-        if self._reasons.get(topic_id_partition) != reason:
-            self._reasons[topic_id_partition] = reason
-            logger.warning(
-                "log_waits_for_remote_storage", partition=str(topic_id_partition), error=reason
-            )
+
+def _report(log: PartitionLog, reason: str) -> None:
+    """Log once per new reason; the loop logs repeated failures itself."""
+    if log.losses.load_failure != reason:
+        log.losses.load_failure = reason
+        logger.warning(
+            "log_waits_for_remote_storage", partition=str(log.topic_id_partition), error=reason
+        )
 
 
 def _lacks_epochs(hosted: Partition) -> bool:

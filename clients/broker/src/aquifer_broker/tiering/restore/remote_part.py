@@ -113,7 +113,7 @@ async def fetch_leader_epochs(
     first = checkpoint[0] if checkpoint else None
     older = [
         entry
-        for entry in _named_by(finished)
+        for entry in epochs_named_by(finished)
         if first is None or (entry.epoch < first.epoch and entry.start_offset < first.start_offset)
     ]
     return LeaderEpochCache([*older, *checkpoint]).entries
@@ -150,7 +150,8 @@ async def _fetch(
         raise _unanswered(f"{index_type.name} of segment {segment.segment_id.id}") from error
 
 
-def _named_by(segments: Iterable[RemoteLogSegmentMetadata]) -> list[LeaderEpochEntry]:
+def epochs_named_by(segments: Iterable[RemoteLogSegmentMetadata]) -> list[LeaderEpochEntry]:
+    """The leader epochs in the metadata of segments, each with its first offset there."""
     starts: dict[int, int] = {}
     for segment in segments:
         for epoch, start_offset in segment.segment_leader_epochs.items():

@@ -6,10 +6,17 @@ describe its end, so the state at an earlier offset is rebuilt from an older sna
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import structlog
-from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.errors import (
+    CorruptDataError,
+    CorruptIndexError,
+    ErrorReason,
+    RemoteResourceNotFoundError,
+    RemoteStorageUnavailableError,
+)
 from aquifer_core.formats.batches.control_records import marker_of
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.leader_epoch import LeaderEpochCache
@@ -54,15 +61,7 @@ class SegmentPrefix:
         """
         epochs = LeaderEpochCache(await fetch_leader_epochs(self._storage, segment, [segment]))
         epochs.truncate_from_end(last_offset + 1)
-        try:
-            producers, parts = await self._base((segment, last_offset), epochs, log_start_offset)
-            await self._replay(producers, parts)
-        except TimeoutError as error:
-            raise RemoteStorageUnavailableError(
-                f"rebuilding the producer state of {log.topic_id_partition} at offset {last_offset}:"
-                f" a call timed out after {_CALL_TIMEOUT_S:g} s",
-                reason=ErrorReason.PEER_UNAVAILABLE,
-            ) from error
+        producers = await self.producers(segment, last_offset, epochs, log_start_offset)
         await log.restart_from_remote(
             last_offset + 1,
             log_start_offset=min(log_start_offset, last_offset + 1),
@@ -71,6 +70,25 @@ class SegmentPrefix:
             admit=admit,
         )
         log.update_highest_offset_in_remote_storage(last_offset)
+
+    async def producers(
+        self,
+        segment: RemoteLogSegmentMetadata,
+        last_offset: int,
+        epochs: LeaderEpochCache,
+        log_start_offset: int,
+    ) -> ProducerState:
+        """The producers after `last_offset`, without the segment's own snapshot. Raises as `restart`."""
+        try:
+            producers, parts = await self._base((segment, last_offset), epochs, log_start_offset)
+            await self._replay(producers, parts)
+        except TimeoutError as error:
+            raise RemoteStorageUnavailableError(
+                f"rebuilding the producer state of {segment.topic_id_partition} at offset {last_offset}:"
+                f" a call timed out after {_CALL_TIMEOUT_S:g} s",
+                reason=ErrorReason.PEER_UNAVAILABLE,
+            ) from error
+        return producers
 
     async def _base(
         self, last: _Part, epochs: LeaderEpochCache, log_start_offset: int
@@ -94,7 +112,9 @@ class SegmentPrefix:
 
     async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState:
         """Without a usable snapshot a retried batch may be duplicated, but the follower can start."""
-        snapshot = await fetch_producer_snapshot(self._storage, segment)
+        snapshot = None
+        with suppress(RemoteResourceNotFoundError, CorruptDataError):
+            snapshot = await fetch_producer_snapshot(self._storage, segment)
         if snapshot is not None:
             try:
                 return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)

@@ -1,0 +1,59 @@
+"""Keeps a broker from starting with services of two clusters, or of a cluster and its rehearsal."""
+
+from typing import Final
+
+from aquifer.manager.v1.remote_log_manager_service_pb2 import ListPartitionsRequest
+from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client import RemoteRoleConfig
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
+from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.request_context import untraced
+
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.suite_tls import client_settings
+from aquifer_broker.tiering.plugin_properties import wal_store_properties
+
+_DEADLINE_S: Final = 2.0
+_NO_TOPIC: Final = "."
+
+
+async def require_same_cluster(config: BrokerConfig, cluster_id: str) -> None:
+    """Asks the manager and the storage service once. One that is unavailable refuses the broker's later calls instead.
+
+    Raises:
+        InvalidConfigurationError: One serves another database than the broker's metadata service.
+    """
+
+    async def ask_manager() -> None:
+        async with connect(
+            config.manager_endpoints, settings=client_settings(config.values)
+        ) as channel:
+            method = RemoteLogManagerServiceStub(channel).ListPartitions
+            request = ListPartitionsRequest(topic=_NO_TOPIC)
+            async for _ in call_stream(method, request, deadline_s=_DEADLINE_S, retry=False):
+                pass
+
+    async def ask_storage() -> None:
+        if (properties := wal_store_properties(config, cluster_id)).get("endpoints"):
+            role = RemoteRoleConfig.parse(properties)
+            async with connect(role.endpoints, settings=role.client_settings()) as channel:
+                method = RemoteStorageServiceStub(channel).GetCapabilities
+                await call_unary(
+                    method, GetCapabilitiesRequest(), deadline_s=_DEADLINE_S, retry=False
+                )
+
+    for key, ask in (
+        ("aquifer.manager.endpoints", ask_manager),
+        ("remote.log.storage.endpoints", ask_storage),
+    ):
+        try:
+            with untraced():
+                await ask()
+        except AquiferError as error:
+            if error.reason is ErrorReason.CLUSTER_MISMATCH:
+                raise InvalidConfigurationError(
+                    f"{key} does not fit aquifer.metadata.endpoints: {error.message}"
+                ) from error

@@ -1,0 +1,44 @@
+"""What a log has lost outside this broker's disk."""
+
+import time
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Final
+
+from aquifer_core.cluster_metadata.gaps import Gap
+
+_REPORTED_S: Final = 60.0
+
+
+class Losses:
+    """The gaps that the cluster has recorded, and the failures that this broker has met.
+
+    Attributes:
+        gaps: Set when the partition is hosted.
+        load_failure: Why the last attempt to load or update the log has failed; empty after a success.
+    """
+
+    def __init__(self) -> None:
+        self.gaps: Callable[[], Sequence[Gap]] = tuple
+        self.load_failure = ""
+        self._unreadable = (-1, "", -inf)
+
+    def gap_at(self, offset: int) -> Gap | None:
+        """The recorded gap that has an offset."""
+        return next((each for each in self.gaps() if offset in each.offsets), None)
+
+    def note_unreadable(self, offset: int, cause: str) -> None:
+        """The object with this offset is missing or corrupt."""
+        self._unreadable = offset, cause, time.monotonic() + _REPORTED_S
+
+    def note_read(self, offsets: range) -> None:
+        """These offsets are readable, as after a repair."""
+        if self._unreadable[0] in offsets:
+            self._unreadable = (-1, "", -inf)
+
+    def unreadable(self, log_start_offset: int) -> tuple[int, str] | None:
+        """The offset and cause of a failure in the last minute, unless the offset is given up by now."""
+        offset, cause, until_s = self._unreadable
+        if offset < log_start_offset or time.monotonic() > until_s or self.gap_at(offset):
+            return None
+        return offset, cause

@@ -1,0 +1,149 @@
+"""A leader's part in the audit: where it reads its partitions' records, and what keeps consumers from them."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from aquifer.broker.v1 import broker_log_service_pb2 as pb
+from aquifer_core.errors import NotLeaderError
+from aquifer_core.health.audit import accept_command
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.convert.health import finding_to_pb
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.replication.partition import Partition
+from aquifer_broker.transactions.hanging import HangingTransactions
+
+_PAGE: Final = 500
+_LOADING_S: Final = 3.0
+_POLL_S: Final = 0.1
+
+
+class LedPartitions:
+    """The partitions that the view tells this broker to lead."""
+
+    def __init__(
+        self,
+        node_id: int,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        hanging: HangingTransactions,
+    ) -> None:
+        self.hanging: Final = hanging
+        self._node_id = node_id
+        self._view = view
+        self._partitions = partitions
+        self._identity = ClusterIdentity.current()
+        self._stuck: set[TopicIdPartition] = set()
+
+    async def pages(
+        self, topic: str, cluster_version: int
+    ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
+        """Those of one topic, or of all. Other work runs between the pages."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOADING_S):
+                await self._view.wait_until(
+                    lambda: self._view.version >= cluster_version, _LOADING_S
+                )
+                loading = [each for each in self._assigned(topic) if each not in self._stuck]
+                while loading := list(filter(self._is_loading, loading)):  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_S)
+        await self.hanging.check()
+        assigned = self._assigned(topic)
+        self._stuck = set(filter(self._is_loading, (*assigned, *self._stuck)))
+        findings = list(islice(self._findings(assigned), _PAGE))
+        for start in range(0, len(assigned), _PAGE):
+            led = filter(None, map(self._led, assigned[start : start + _PAGE]))
+            yield pb.ListLedOffsetsResponse(partitions=[_offsets(each.log) for each in led])
+            await asyncio.sleep(0)
+        yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
+
+    def diskless_log(self, where: TopicIdPartition) -> DisklessLog:
+        """Raises `NotLeaderError` unless the partition is led and loaded."""
+        if (led := self._led(where)) is None:
+            raise NotLeaderError(f"broker {self._node_id} does not lead {where} now")
+        return led.log.diskless
+
+    def _assigned(self, name: str) -> list[TopicIdPartition]:
+        return [
+            topic.id_of(each.partition)
+            for topic in self._view.topics.values()
+            if name in ("", topic.name)
+            for each in topic.partitions
+            if each.leader == self._node_id
+        ]
+
+    def _led(self, where: TopicIdPartition) -> Partition | None:
+        hosted = self._partitions.get(where.topic, where.partition)
+        is_led = (
+            hosted
+            and hosted.is_leader
+            and hosted.topic_id_partition == where
+            and not hosted.log.lacks_leader_epochs
+        )
+        return hosted if is_led else None
+
+    def _is_loading(self, where: TopicIdPartition) -> bool:
+        if (led := self._led(where)) is not None:
+            return led.log.config.is_coordinated and bool(led.log.losses.load_failure)
+        topic = self._view.topic_by_id(where.topic_id)
+        info = topic.partition(where.partition) if topic else None
+        return info is not None and info.leader == self._node_id
+
+    def _findings(self, assigned: Sequence[TopicIdPartition]) -> Iterator[Finding]:
+        broker = f"broker {self._node_id}"
+        if self._identity and (refusal := self._identity.refusal):
+            yield FindingCode.CLUSTER_MISMATCH.found(broker, f"{broker} is refused: {refusal}", "")
+        awaited = {each.topic_id_partition: each for each in self._partitions.awaited.logs()}
+        for where in assigned:
+            holder = awaited.get(where) or self._partitions.get(where.topic, where.partition)
+            if where in self._stuck:
+                cause = holder and holder.log.losses.load_failure
+                yield FindingCode.PARTITION_NOT_LOADED.found_in(
+                    where,
+                    f"{broker} has not loaded {where.topic}-{where.partition}"
+                    + (f": {cause}" if cause else " yet"),
+                    "it keeps trying, so resolve the other findings, or see its log",
+                )
+            elif holder and (failure := holder.log.losses.unreadable(holder.log.log_start_offset)):
+                yield FindingCode.OFFSETS_UNREADABLE.found_in(
+                    where,
+                    f"offset {failure[0]} of {where.topic}-{where.partition} cannot be read: {failure[1]}",
+                    f"restore the object, or give up its records with {accept_command(where.topic, where.partition)}",
+                )
+        wanted = set(assigned) if self.hanging.found else ()
+        for where, producer_id, start_offset in sorted(self.hanging.found):
+            if where in wanted:
+                yield FindingCode.TRANSACTION_HANGING.found_in(
+                    where,
+                    f"the outcome of the transaction of producer {producer_id} at offset {start_offset} of"
+                    f" {where.topic}-{where.partition} is lost, and read_committed consumers stop there",
+                    f"run `aquifer transactions abort {producer_id}`, or `aquifer transactions commit {producer_id}`"
+                    " if its other partitions show it as committed",
+                )
+
+
+def _offsets(log: PartitionLog) -> pb.LedOffsets:
+    """Released placeholders may have lost their WAL files, although they are still local."""
+    untiered = max(log.local_log_start_offset, log.diskless.released_offset)
+    has_lineage = untiered > log.log_start_offset and not log.config.is_coordinated
+    epochs = log.leader_epochs.entries if has_lineage else ()
+    return pb.LedOffsets(
+        topic_id=str(log.topic_id_partition.topic_id),
+        partition=log.topic_id_partition.partition,
+        log_start_offset=log.log_start_offset,
+        untiered_offset=untiered,
+        lineage=[
+            number
+            for each in epochs
+            if each.start_offset < untiered
+            for number in (each.epoch, each.start_offset)
+        ],
+    )

@@ -1,0 +1,88 @@
+"""Keeps aborted records hidden, whatever has become of the segments after theirs."""
+
+import asyncio
+from collections.abc import Sequence
+from itertools import chain
+from typing import Final
+
+from aquifer_core.errors import CorruptIndexError
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from cachetools import LRUCache
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.tiering.restore.remote_part import fetch_producer_snapshot
+
+_SEGMENTS: Final = 4096
+
+
+class SegmentOutcomes:
+    """Reads the producer snapshot of each segment with transactional records once. The owner closes it."""
+
+    def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
+        self._metadata = metadata
+        self._storage = storage
+        self._known: LRUCache[KafkaUuid, OpenAtEnd] = LRUCache(_SEGMENTS)
+        self._reads: dict[KafkaUuid, asyncio.Task[OpenAtEnd]] = {}
+
+    async def close(self) -> None:
+        """Cancels the reads in flight."""
+        for each in self._reads.values():
+            each.cancel()
+        await asyncio.gather(*self._reads.values(), return_exceptions=True)
+
+    async def hidden(
+        self, log: PartitionLog, segment: RemoteLogSegmentMetadata
+    ) -> Sequence[AbortedTransaction]:
+        """The transactions that are open at a segment's end, and either abort or reach a gap without a known outcome.
+
+        Raises:
+            AquiferError: The segment is damaged, or a service is unavailable.
+        """
+        aborted, undecided = await self._open_at_end(segment)
+        later = (
+            each.start_offset
+            for each in log.losses.gaps()
+            if each.start_offset > segment.end_offset
+        )
+        if not undecided or (gap_start := min(later, default=None)) is None:
+            return aborted
+        epoch = log.leader_epochs.epoch_for_offset(gap_start - 1)
+        last = (
+            None
+            if epoch is None
+            else await self._metadata.remote_log_segment_metadata(
+                log.topic_id_partition, epoch, gap_start - 1
+            )
+        )
+        if last is None or last.end_offset >= gap_start:
+            return aborted  # No segment is lost there.
+        starts = {each.first_offset for each in chain(*await self._open_at_end(last))}
+        return [*aborted, *(each for each in undecided if each.first_offset in starts)]
+
+    async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
+        """The read outlives a fetch that expires, and serves the next."""
+        key = segment.segment_id.id
+        if (known := self._known.get(key)) is not None:
+            return known
+
+        def done(read: asyncio.Task[OpenAtEnd]) -> None:
+            del self._reads[key]
+            if not (read.cancelled() or read.exception()):
+                self._known[key] = read.result()
+
+        if key not in self._reads:
+            self._reads[key] = asyncio.create_task(self._read(segment))
+            self._reads[key].add_done_callback(done)
+        return await asyncio.shield(self._reads[key])
+
+    async def _read(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
+        """A segment that was stored without a valid snapshot relies on the later transaction indexes."""
+        snapshot = await fetch_producer_snapshot(self._storage, segment)
+        try:
+            return open_at_end(snapshot or b"", segment.end_offset)
+        except CorruptIndexError:
+            return OpenAtEnd()
