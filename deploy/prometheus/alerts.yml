@@ -104,6 +104,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} WAL files have an unreadable footer"
+      - alert: AquiferFinding
+        expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_severity="error"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "aquifer status fails with {{ $value }} findings of the kind {{ $labels.aquifer_finding_code }}"
       - alert: AquiferShardsUnserved
         expr: max(aquifer_cluster_shards_unserved) > 0
         for: 1m

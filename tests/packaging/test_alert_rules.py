@@ -54,6 +54,12 @@ CASES = [
     ("AquiferWalReadsFailing", {"aquifer_diskless_read_errors_total": "0+1x40"}),
     ("AquiferWalFilesOld", {"aquifer_wal_oldest_age_seconds": "4000x40"}),
     ("AquiferWalFilesUnreadable", {"aquifer_wal_unreadable_files": "1x40"}),
+    (
+        "AquiferFinding",
+        {
+            'aquifer_health_findings{aquifer_finding_code="offsets_missing",aquifer_finding_severity="error"}': "0x35 1x5"
+        },
+    ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
     ("AquiferJournalNotMirrored", {"aquifer_coordinator_unmirrored_age_seconds": "0x35 60+60x5"}),
     ("AquiferCoordinatorNearlyFull", {"aquifer_coordinator_backlog_bytes": "60000000x40"}),

@@ -17,6 +17,7 @@ from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
+from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert.broker_log import log_description_from_pb, log_query_to_pb
 from aquifer_rpc.settings import GrpcClientSettings
 
@@ -191,16 +192,21 @@ class GrpcBrokerConnections:
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
+        self._identity = ClusterIdentity.current()
         self._logs: dict[str, GrpcBrokerLogs] = {}
+
+    def connect(self, address: str) -> Channel:
+        """A new channel to a broker, which the caller closes."""
+        settings = self._settings
+        if address.endswith(self._plaintext_suffixes):
+            settings = settings.model_copy(update={"tls": None, "token_file": None})
+        return connect(address, settings=settings, identity=self._identity)
 
     def logs_at(self, address: str) -> GrpcBrokerLogs:
         logs = self._logs.get(address)
         if logs is None:
-            settings = self._settings
-            if address.endswith(self._plaintext_suffixes):
-                settings = settings.model_copy(update={"tls": None, "token_file": None})
             logs = self._logs[address] = GrpcBrokerLogs(
-                connect(address, settings=settings),
+                self.connect(address),
                 call_timeout_s=self._call_timeout_s,
                 copy_timeout_s=self._copy_timeout_s,
                 copy_stall_timeout_s=self._copy_stall_timeout_s,

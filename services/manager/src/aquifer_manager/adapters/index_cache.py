@@ -29,6 +29,7 @@ _SUFFIXES: Final = {
     IndexType.OFFSET: ".index",
     IndexType.TIMESTAMP: ".timeindex",
     IndexType.TRANSACTION: ".txnindex",
+    IndexType.PRODUCER_SNAPSHOT: ".snapshot",
 }
 
 
@@ -205,5 +206,7 @@ def _verify(data: bytes, index_type: IndexType, start_offset: int) -> None:
             TimeIndex(data, start_offset).verify_entries()
         case IndexType.TRANSACTION:
             transaction_index.sanity_check(data, start_offset)
+        case IndexType.PRODUCER_SNAPSHOT:
+            pass  # its reader verifies it
         case _:
             raise CorruptIndexError(f"{index_type.name} indexes are not cached")

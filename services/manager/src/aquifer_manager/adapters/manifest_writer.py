@@ -2,20 +2,32 @@
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer.metadata.v1.remote_store_service_pb2 import (
+    AdmitNewClusterRequest,
+    DescribeOwnerRequest,
+)
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
+from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.errors import is_unimplemented
 
 logger = structlog.get_logger(__name__)
+
+
+_MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
 
 
 class ManifestWriter:
@@ -26,6 +38,8 @@ class ManifestWriter:
     ) -> None:
         self._recovery = ClusterRecoveryServiceStub(metadata)
         self._manifests = ClusterManifestServiceStub(storage)
+        self._store = RemoteStoreServiceStub(metadata)
+        self._storage = storage
         self._clock = clock
         self._interval_s = interval_s
         self._due_s = 0.0
@@ -64,11 +78,15 @@ class ManifestWriter:
             (each.sequence for each in listing.manifests if each.cluster_id == cluster_id),
             default=0,
         )
+        if not stored:
+            await self._admit(cluster_id, store_is_used=bool(listing.manifests))
         request = recovery_pb2.ExportManifestRequest(cluster_id=cluster_id, stored_sequence=stored)
         async with aclosing(call_stream(self._recovery.ExportManifest, request)) as responses:
             first, data = await join_manifest(responses)
         if first is None or self._written == (stored, data):
             return
+
+        await self._await_mirror(cluster_id, first.journal_sequence)
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:
             for part in split_manifest(data):
@@ -79,3 +97,26 @@ class ManifestWriter:
         await call_upload(self._manifests.PutManifest, parts())
         self._written = (first.sequence, data)
         logger.debug("cluster_manifest_written", sequence=first.sequence, size_bytes=len(data))
+
+    async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:
+        """For a storage service that has no metadata endpoint, and so cannot do this itself."""
+        if (await call_unary(self._store.DescribeOwner, DescribeOwnerRequest())).is_new:
+            storage = await call_unary(
+                RemoteStorageServiceStub(self._storage).GetCapabilities, GetCapabilitiesRequest()
+            )
+            if not storage.verifies_store:
+                request = AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
+                await call_unary(self._store.AdmitNewCluster, request)
+
+    async def _await_mirror(self, cluster_id: str, sequence: int) -> None:
+        """A rebuild must not restore the group offsets of a transaction without its markers."""
+        mirror = GrpcJournalMirror(self._storage, cluster_id)
+        for wait_s in _MIRROR_WAITS_S:
+            if not sequence or any(
+                each.last_sequence >= sequence for each in await mirror.objects()
+            ):
+                return
+            await self._clock.sleep(wait_s)
+        raise UnavailableError(
+            f"the cluster manifest waits for round {sequence} of the journal to be mirrored; start a batch coordinator"
+        )

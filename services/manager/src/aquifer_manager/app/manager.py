@@ -7,6 +7,9 @@ from functools import partial
 from typing import Self
 
 import structlog
+from aquifer.manager.v1.audit_report_service_pb2_grpc import (
+    add_AuditReportServiceServicer_to_server,
+)
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
     add_RemoteLogManagerServiceServicer_to_server,
 )
@@ -23,12 +26,16 @@ from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.telemetry.findings import FindingsGauge
 
+from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
@@ -39,6 +46,7 @@ from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import observe_wal
 from aquifer_manager.app.parts import PartsFactory
+from aquifer_manager.domain.audit import AUDIT_INTERVAL_S, Audits
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF, FetchService
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
@@ -58,6 +66,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskState
 from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
+from aquifer_manager.servicer.audit_servicer import AuditReportServicer
 from aquifer_manager.servicer.wal_servicer import WalManagerServicer
 from aquifer_manager.settings import ManagerSettings, RoleSettings
 
@@ -109,11 +118,13 @@ class Manager:
         self._metadata = metadata
         self._clock = clock or SystemClock()
         self._telemetry = OtelTelemetry()
+        self._identity = ClusterIdentity()
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as stack:
-            await self._start(stack)
+            with self._identity.presented():
+                await self._start(stack)
             self._stack = stack.pop_all()
         return self
 
@@ -190,7 +201,12 @@ class Manager:
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks
         )
         self.manager = RemoteLogManager(parts)
-        self.server = GrpcServer(settings.grpc, name="manager", endless_methods=[_WATCH])
+        guard = IdentityGuard(
+            "manager", self._identity, partial(refresh_identity, channels[0]) if channels else None
+        )
+        self.server = GrpcServer(
+            settings.grpc, name="manager", endless_methods=[_WATCH], guard=guard
+        )
         self.server.add(
             add_RemoteLogManagerServiceServicer_to_server,
             self._servicer(storage, metadata, indexes, remote_indexes, pool),
@@ -221,6 +237,7 @@ class Manager:
             )
         if channels:
             await self._start_manifest_writer(stack, channels)
+            await self._start_audits(stack, Surveyor(channels[0], metadata, brokers.connect))
             wal = WalFileManager(
                 GrpcWalCatalog(channels[0]),
                 store_of=partial(GrpcWalStore, channels[1]),
@@ -277,6 +294,15 @@ class Manager:
         ):
             loop = self._loop(name, partial(_if_supported, body), interval_ms / 1000)
             await stack.enter_async_context(loop)
+
+    async def _start_audits(self, stack: AsyncExitStack, surveyor: Surveyor) -> None:
+        audits = Audits(surveyor.survey, FindingsGauge().record, self._clock)
+        self.server.add(
+            add_AuditReportServiceServicer_to_server, AuditReportServicer(audits, self._clock)
+        )
+        await stack.enter_async_context(
+            self._loop("audit", partial(_if_supported, audits.run), AUDIT_INTERVAL_S)
+        )
 
     async def _start_manifest_writer(self, stack: AsyncExitStack, channels: list[Channel]) -> None:
         interval_s = self._settings.manifest_interval_ms / 1000

@@ -160,10 +160,17 @@ class RemoteLogManager:
         self._scheduler.due_now([TaskKey(tip, TaskType.EXPIRATION)])
 
     async def scrub(
-        self, tip: TopicIdPartition, *, deep: bool = True, heal: bool = False
+        self,
+        tip: TopicIdPartition,
+        *,
+        deep: bool = True,
+        heal: bool = False,
+        discard_lost: bool = False,
     ) -> TaskOutcome:
         """Compares metadata, listing and content of any partition, even a deleted one. See `ScrubTask.run`."""
-        return await self._scrub.run(TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal)
+        return await self._scrub.run(
+            TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal, discard_lost=discard_lost
+        )
 
     async def run_task(
         self, tip: TopicIdPartition, kind: TaskType, *, dry_run: bool

@@ -182,7 +182,9 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)
-            outcome = await self._manager.scrub(tip, deep=deep, heal=heal)
+            outcome = await self._manager.scrub(
+                tip, deep=deep, heal=heal, discard_lost=request.discard_lost
+            )
         else:
             outcome = await self._manager.run_task(tip, kind, dry_run=request.dry_run)
         actions = first_that_fit(map(messages.action_to_pb, outcome.actions))

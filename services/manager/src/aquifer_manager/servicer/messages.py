@@ -98,6 +98,8 @@ def scrub_options_from_pb(request: pb.RunTaskRequest) -> tuple[bool, bool]:
     """
     if request.heal and request.dry_run:
         raise InvalidRequestError("heal and dry_run are mutually exclusive")
+    if request.discard_lost and not request.heal:
+        raise InvalidRequestError("discard_lost needs heal")
     return not (request.dry_run or request.shallow), request.heal
 
 

@@ -1,8 +1,10 @@
 """Aborted transactions of a range of remote records (Kafka's RemoteLogManager)."""
 
 from bisect import bisect_left
+from collections.abc import Sequence
 from dataclasses import dataclass
 
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.indexes.offset_index import OffsetIndex
 from aquifer_core.formats.indexes.transaction_index import (
     AbortedTransaction,
@@ -10,6 +12,7 @@ from aquifer_core.formats.indexes.transaction_index import (
     decode_entries,
 )
 from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.producers.outcomes import distinct_transactions, open_at_end
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
@@ -70,7 +73,13 @@ class AbortedTransactions:
         current: RemoteLogSegmentMetadata | None = segment
         while current is not None:
             if not current.txn_index_empty:
-                data = await self._indexes.index(current, IndexType.TRANSACTION)
+                try:
+                    data = await self._indexes.index(current, IndexType.TRANSACTION)
+                except (RemoteResourceNotFoundError, CorruptDataError):
+                    if current is segment or (known := await self._decided(segment)) is None:
+                        raise
+                    chosen.update(dict.fromkeys(known))
+                    break
                 entries = [each for each in decode_entries(data) if each.last_offset <= last_offset]
                 found, complete = collect_aborted(
                     entries, fetch_offset, await self._upper_bound(search)
@@ -84,7 +93,15 @@ class AbortedTransactions:
                 last_offset = readable_until(
                     current, lineage.entries, max(offset, current.start_offset)
                 )
-        return tuple(sorted(chosen, key=lambda entry: (entry.first_offset, entry.producer_id)))
+        return tuple(distinct_transactions(chosen))
+
+    async def _decided(
+        self, segment: RemoteLogSegmentMetadata
+    ) -> Sequence[AbortedTransaction] | None:
+        """The later aborts according to the segment itself, so that the loss of another does not cost this one. None: unknown."""
+        snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
+        found = open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
+        return None if found is None or found.undecided else found.aborted
 
     async def _upper_bound(self, search: _Search) -> int:
         """Exclusive upper bound of the offsets that the read may return."""

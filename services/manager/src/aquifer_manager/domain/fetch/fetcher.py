@@ -295,6 +295,11 @@ class FetchService:
         """The plan that continues at an offset, after a gap at the end of a segment."""
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset)
+        if plan is None and epoch is not None and offset < (request.local_log_start_offset or 0):
+            # The broker would continue in its local log, and skip the segments in between.
+            raise _not_remote(
+                replace(request, fetch_offset=offset, leader_epoch=epoch), fresh=False
+            )
         return plan or FetchPlan(segment=None, fetch_offset=offset, max_bytes=request.max_bytes)
 
     async def _find_after(

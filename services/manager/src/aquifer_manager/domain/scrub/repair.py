@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import structlog
-from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError, NotLeaderError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
@@ -32,6 +32,7 @@ from aquifer_manager.domain.streams import closing
 logger = structlog.get_logger(__name__)
 
 _REASON = "scrub: not in the store"
+_LOST = "scrub: loss accepted"
 
 
 class ScrubRepair:
@@ -138,6 +139,35 @@ class ScrubRepair:
             leader_epoch=assignment.leader_epoch,
         )
         return replace(finding, healed=True)
+
+    async def replace_or_discard(self, finding: TaskAction) -> TaskAction:
+        """Deletes what is left of a damaged segment, after copying it again if its leader can.
+
+        Raises:
+            AquiferError: a step failed, or the leader was not asked; nothing is given up then.
+        """
+        segment = finding.segment
+        if (assignment := self._registry.leader(segment.topic_id_partition)) is None:
+            raise NotLeaderError(
+                "its leader, which may still have it, is not registered with this manager"
+            )
+        try:
+            is_copied = await self._copy_again(assignment, segment)
+        except AquiferError:
+            # A diskless log learns only from the attempt that its WAL files are gone.
+            is_copied = await self._copy_again(assignment, segment)
+        await self._deletion.delete(
+            segment,
+            reason=_LOST,
+            broker_id=assignment.broker_id,
+            leader_epoch=assignment.leader_epoch,
+        )
+        if is_copied:
+            return replace(finding, remedy=Remedy.COPY_AGAIN, healed=True)
+        self._log("lost_segment_discarded", segment, finding.reason)
+        return replace(
+            finding, remedy=Remedy.REMOVE, healed=True, detail="its records are given up"
+        )
 
     async def _copy_again(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> bool:
         log = await self._logs.prepare(assignment)

@@ -74,7 +74,9 @@ class ScrubTask:
         self._telemetry = telemetry
         self._grace_ms = grace_ms
 
-    async def run(self, key: TaskKey, *, deep: bool = True, heal: bool = False) -> TaskOutcome:
+    async def run(
+        self, key: TaskKey, *, deep: bool = True, heal: bool = False, discard_lost: bool = False
+    ) -> TaskOutcome:
         """One scrub.
 
         Args:
@@ -82,6 +84,7 @@ class ScrubTask:
             deep: reads every byte back; otherwise only existence is checked.
             heal: removes proven orphans and copies missing segments again; otherwise remedies are
                 only reported. A failed repair keeps its finding, with the reason.
+            discard_lost: see `RunTaskRequest`.
 
         Raises:
             AquiferError: metadata or storage did not respond; nothing is concluded from that.
@@ -97,8 +100,9 @@ class ScrubTask:
                 await self._healing.advise(each, coverages.of(each.segment.segment_id.id))
                 for each in suspects
             ]
+            actions = [await self._noted_if_readable(each) for each in actions]
             if heal:
-                actions = [await self._healed(each) for each in actions]
+                actions = [await self._healed(each, discard_lost=discard_lost) for each in actions]
         more = not all_listed or checked.to_offset is not None
         return TaskOutcome(actions=tuple(actions), more_work=more)
 
@@ -203,11 +207,31 @@ class ScrubTask:
             )
         return None
 
-    async def _healed(self, finding: TaskAction) -> TaskAction:
+    async def _noted_if_readable(self, finding: TaskAction) -> TaskAction:
+        """A segment can outlive its manifest or some of its chunks. Accepting the loss gives up the rest too."""
+        if finding.action is ActionKind.EXTRA or finding.remedy is not Remedy.NONE:
+            return finding
+        segment = finding.segment
+        try:
+            async with closing(
+                self._storage.fetch_records(segment, segment.start_offset, 1)
+            ) as pieces:
+                await anext(pieces, None)
+        except (RemoteResourceNotFoundError, CorruptDataError):
+            return finding
+        note = "some of its records can still be consumed; copy them before you accept the loss"
+        return replace(finding, detail="; ".join(filter(None, (finding.detail, note))))
+
+    async def _healed(self, finding: TaskAction, *, discard_lost: bool) -> TaskAction:
         """Applies the remedy and returns the finding with the outcome."""
-        if finding.remedy is Remedy.NONE:
+        may_discard = discard_lost and finding.action is not ActionKind.EXTRA
+        if finding.remedy is Remedy.NONE and not may_discard:
             return finding
         try:
+            if may_discard and finding.remedy is not Remedy.REMOVE:
+                if await self._check(finding.segment, deep=True) is None:
+                    return _without_remedy(finding, "it is intact now")
+                return await self._healing.replace_or_discard(finding)
             if finding.action is ActionKind.MISSING:
                 return await self._healing.heal_missing(finding)
             return await self._remove(finding)

@@ -1,0 +1,143 @@
+"""Gathers the audit's evidence from the leaders and the metadata service."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Final
+
+from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets, ListLedOffsetsRequest
+from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer.metadata.v1.audit_service_pb2 import ListStoredOffsetsRequest, StoredOffsets
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker, WatchClusterMetadataResponse
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.health.audit import OffsetEvidence
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.audit_evidence import default_findings, evidence_from_pb, gaps_by_partition
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream
+from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.convert.health import finding_from_pb
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_manager.domain.audit import Survey
+
+_BROKER_DEADLINE_S: Final = 8.0
+_LISTING_DEADLINE_S: Final = 60.0
+
+_Key = tuple[str, int]
+
+
+class Surveyor:
+    """Covers every partition of the broker nodes, whichever manager its leader uses."""
+
+    def __init__(
+        self,
+        channel: Channel,
+        metadata: RemoteLogMetadataManager,
+        connect_broker: Callable[[str], Channel],
+    ) -> None:
+        """`metadata` lists the segments if they are in the metadata topic."""
+        self._channel = channel
+        self._metadata = metadata
+        self._connect_broker = connect_broker
+
+    async def survey(self, name: str) -> Survey:
+        """Of the topic with this name, or of all."""
+        cluster = await self._cluster()
+        topics = [each for each in cluster.snapshot.topics if name in ("", each.name)]
+        findings = [] if name else list(default_findings(cluster.snapshot))
+        led: dict[_Key, LedOffsets] = {}
+        request = ListLedOffsetsRequest(topic=name, cluster_version=cluster.version)
+        brokers = [
+            each for each in cluster.snapshot.brokers if each.alive and each.broker_log_address
+        ]
+        for of_broker in await asyncio.gather(*(self._ask(each, request, led) for each in brokers)):
+            findings += of_broker
+        stored, gaps, evidence = (
+            await self._stored(name) if topics else {},
+            gaps_by_partition(cluster.snapshot),
+            {},
+        )
+        for topic in topics:
+            topic_id, is_tiered = (
+                KafkaUuid.parse(topic.topic_id),
+                is_true(topic.configs, REMOTE_STORAGE_ENABLE),
+            )
+            for number in range(len(topic.partitions)):
+                key, where = (
+                    (topic.topic_id, number),
+                    TopicIdPartition(topic_id, topic.name, number),
+                )
+                held = stored.get(key, StoredOffsets())
+                # Only a leader knows what its replicas hold. A partition without one is a finding by itself.
+                if held.HasField("released_offset") or (is_tiered and key in led):
+                    found = evidence_from_pb(held, led.get(key), gaps.get(key, ()))
+                    evidence[where] = await self._with_topic_metadata(where, found)
+                else:
+                    evidence[where] = OffsetEvidence(tiered=range(0))
+                if not number % 500:
+                    await asyncio.sleep(0)
+        return Survey(evidence, findings)
+
+    async def _cluster(self) -> WatchClusterMetadataResponse:
+        parts = call_stream(
+            ClusterMetadataServiceStub(self._channel).WatchClusterMetadata, watch_request()
+        )
+        async with aclosing(whole_changes(parts)) as changes:
+            async for change in changes:
+                return change
+        raise UnavailableError("the watch ended before the snapshot")
+
+    async def _ask(
+        self, broker: Broker, request: ListLedOffsetsRequest, led: dict[_Key, LedOffsets]
+    ) -> list[Finding]:
+        name, findings = f"broker {broker.broker_id}", list[Finding]()
+        try:
+            async with self._connect_broker(broker.broker_log_address) as channel:
+                method = BrokerLogServiceStub(channel).ListLedOffsets
+                async for page in call_stream(
+                    method, request, deadline_s=_BROKER_DEADLINE_S, retry=False
+                ):
+                    led.update({(each.topic_id, each.partition): each for each in page.partitions})
+                    findings += map(finding_from_pb, page.findings)
+        except AquiferError as error:
+            cause = f"audit: the partitions of {name} are not checked"
+            if is_unimplemented(error):
+                return [FindingCode.CHECK_SKIPPED.found(name, cause, "upgrade it")]
+            return [
+                FindingCode.CHECK_FAILED.found(
+                    name, f"{cause}: {error.message}", "check that the manager can reach it"
+                )
+            ]
+        return findings
+
+    async def _stored(self, name: str) -> dict[_Key, StoredOffsets]:
+        method = AuditServiceStub(self._channel).ListStoredOffsets
+        return {
+            (each.topic_id_partition.topic_id, each.topic_id_partition.partition): each
+            async for page in call_stream(
+                method, ListStoredOffsetsRequest(topic=name), deadline_s=_LISTING_DEADLINE_S
+            )
+            for each in page.partitions
+        }
+
+    async def _with_topic_metadata(
+        self, where: TopicIdPartition, evidence: OffsetEvidence
+    ) -> OffsetEvidence:
+        if not (self._metadata.uses_metadata_topic and evidence.tiered):
+            return evidence
+        segments = [
+            (epoch, range(first, last + 1))
+            async for each in self._metadata.list_remote_log_segments(where)
+            if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            for epoch, (first, last) in each.epoch_ranges().items()
+        ]
+        start = max(evidence.tiered.start, await self._metadata.earliest_log_offset(where) or 0)
+        return replace(evidence, segments=segments, tiered=range(start, evidence.tiered.stop))

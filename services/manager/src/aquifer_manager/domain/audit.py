@@ -1,0 +1,125 @@
+"""Runs the audit of offsets continuously, and on request."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import structlog
+from aquifer_core.cluster_metadata.gaps import Gap, without
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.audit import OffsetEvidence, Unaccounted, audit_offsets
+from aquifer_core.health.findings import Finding, errors_first
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
+
+logger = structlog.get_logger(__name__)
+
+AUDIT_INTERVAL_S: Final = 30.0
+_SMALL_CLUSTER: Final = 2_000
+"""Partitions up to which a request waits for a new audit."""
+_MAX_WAITING: Final = 1_000
+
+
+class Survey(NamedTuple):
+    """The evidence for each partition, and what its sources have found wrong themselves."""
+
+    evidence: Mapping[TopicIdPartition, OffsetEvidence]
+    findings: Sequence[Finding]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditReport:
+    """See `GetAuditReportResponse`."""
+
+    findings: Sequence[Finding]
+    gaps: Sequence[Gap]
+    partitions: int
+    started_s: float
+
+
+class Audits:
+    """Methods raise `AquiferError` if the metadata service is unavailable."""
+
+    def __init__(
+        self,
+        survey: Callable[[str], Awaitable[Survey]],
+        record: Callable[[Sequence[Finding]], None],
+        clock: Clock,
+    ) -> None:
+        """`survey` takes a topic name, or an empty one for all. `record` gets the findings of each audit of the cluster."""
+        self._survey = survey
+        self._record = record
+        self._clock = clock
+        self._last: AuditReport | None = None
+        self._runs: RequestBatcher[None, AuditReport] = RequestBatcher(
+            self._audit_cluster,
+            most_at_once=2,
+            most_together=_MAX_WAITING,
+            is_of_one=lambda _: False,
+        )
+
+    async def run(self) -> None:
+        """Audits the cluster. Call it periodically."""
+        await self._runs.answer(None)
+
+    async def report(self, topic: str) -> AuditReport:
+        """See `GetAuditReport`."""
+        if topic:
+            return await self._audit(topic)
+        last = self._last
+        is_current = last and self._clock.monotonic_s() - last.started_s < 3 * AUDIT_INTERVAL_S
+        return (
+            last
+            if last and is_current and last.partitions > _SMALL_CLUSTER
+            else await self._runs.answer(None)
+        )
+
+    async def _audit_cluster(self, callers: Sequence[None]) -> list[AuditReport]:
+        known = set(self._last.findings if self._last else ())
+        try:
+            report = self._last = await self._audit("")
+        except AquiferError:
+            self._last = None
+            raise
+        for each in report.findings:
+            if each.is_error and each not in known:
+                logger.warning("audit_finding", code=each.code, finding=each.text)
+        self._record(report.findings)
+        return [report] * len(callers)
+
+    async def _audit(self, topic: str) -> AuditReport:
+        """Sources are read one after the other, and retention goes on meanwhile. Only what is missing twice is missing."""
+        started_s = self._clock.monotonic_s()
+        survey = await self._survey(topic)
+        if failed := await asyncio.to_thread(_failures, survey):
+            again = await asyncio.to_thread(_failures, survey := await self._survey(topic))
+            failed = {
+                where: Unaccounted(*map(_common, each, again[where]))
+                for where, each in failed.items()
+                if where in again
+            }
+        findings = (finding for where, each in failed.items() for finding in each.findings(where))
+        return AuditReport(
+            findings=errors_first([*findings, *survey.findings]),
+            gaps=[
+                Gap(where.partition, lost.start, lost.stop)
+                for where, each in failed.items()
+                for lost in each.lost
+            ],
+            partitions=len(survey.evidence),
+            started_s=started_s,
+        )
+
+
+def _failures(survey: Survey) -> dict[TopicIdPartition, Unaccounted]:
+    return {
+        where: result
+        for where, each in survey.evidence.items()
+        if any(result := audit_offsets(each))
+    }
+
+
+def _common(one: Sequence[range], other: Sequence[range]) -> list[range]:
+    return without(one, without(one, other))
