@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
@@ -25,6 +25,7 @@ from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
+from bench.audit import measure as measure_audit
 from bench.authorization import measure as measure_authorization
 from bench.clouds import PARTS as CLOUD_PARTS
 from bench.compaction import measure as measure_compaction
@@ -52,6 +53,7 @@ Measure = Callable[[], Awaitable[Mapping[str, float]] | AsyncIterator[Mapping[st
 
 AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
+    "audit": {"": measure_audit},
     "authorization": {"": measure_authorization},
     "compaction": {"": measure_compaction},
     "console": {"": measure_console},
@@ -77,6 +79,7 @@ TOGETHER = {"far": far.measure, "everyday": everyday.measure}
 """Areas whose chosen parts are measured in one call."""
 LONG = frozenset(
     {
+        "audit",
         "clouds",
         "console",
         "coordinator",

@@ -21,7 +21,7 @@ from fixtures.stack.console import Visitor
 _SCALE = float(os.environ.get("AQUIFER_BENCH_SCALE", "1"))
 _WIDE = max(1, int(5_000 * _SCALE))
 _NARROW = {f"topic-{number}": 10 for number in range(max(1, int(500 * _SCALE)))}
-_PARTITIONS = _WIDE + sum(_NARROW.values())
+PARTITIONS = _WIDE + sum(_NARROW.values())
 _ROUNDS = max(2, int(30 * _SCALE))
 _WAIT_S = 600
 
@@ -29,13 +29,13 @@ _WAIT_S = 600
 async def measure():
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         async with Stack(StackSettings(data_dir=Path(folder), brokers=1, fsync=False)) as stack:
-            await asyncio.to_thread(_fill, stack.bootstrap)
+            await asyncio.to_thread(fill, stack.bootstrap)
             async with _console(stack) as visitor:
                 await visitor.until("/", "Everything is up")
             async with _console(stack) as visitor:
                 started_s = time.monotonic()
                 await visitor.until(
-                    "/", "Everything is up", f"{_PARTITIONS:,} partitions", "Broker 1 up"
+                    "/", "Everything is up", f"{PARTITIONS:,} partitions", "Broker 1 up"
                 )
                 return {"first_overview_ms": 1000 * (time.monotonic() - started_s)} | await _browse(
                     visitor
@@ -66,7 +66,7 @@ async def _browse(visitor):
     }
 
 
-def _fill(bootstrap):
+def fill(bootstrap):
     admin = AdminClient({"bootstrap.servers": bootstrap})
     topics = [
         NewTopic(name, count, 1, config={"remote.storage.enable": "true"})

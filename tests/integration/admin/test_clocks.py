@@ -4,7 +4,7 @@ import socket
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_admin.clocks import describe_skews
+from aquifer_admin.health.clocks import describe_skews
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_core.runtime.checked_clock import expiry_time_ms

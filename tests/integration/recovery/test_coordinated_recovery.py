@@ -6,14 +6,11 @@ import builders
 import pytest
 from aquifer_admin.connection import Role
 from aquifer_client.journal.mirror import GrpcJournalMirror
-from aquifer_coordinator import app as coordinator
-from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_core.errors import UnavailableError
-from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import consume, in_thread
 from fixtures.polling import eventually
-from fixtures.stack.recoverable_cluster import RecoverableCluster
+from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 from fixtures.stored_journal import LostCluster, client_batch, marker, placed
 
 CREATE = "aquifer topics create t --config diskless.enable=true --config diskless.mode=coordinator"
@@ -21,27 +18,7 @@ APPLY = "aquifer metadata rebuild --apply"
 VALUES = [b"%d" % each for each in range(40)]
 
 
-class Cluster(RecoverableCluster):
-    async def start(self, *broker_ids):
-        await self.start_coordinator()
-        await super().start(*broker_ids)
-
-    async def start_stateless(self):
-        """With the manager, and as the only broker."""
-        await super().start()
-        await self.start_broker(0, {"broker.stateless": "true", "node.id": None})
-
-    async def start_coordinator(self):
-        settings = CoordinatorSettings(
-            grpc=GrpcServerSettings(drain_grace_s=0),
-            **{name: {"endpoints": self._addresses[name]} for name in ("metadata", "storage")},
-        )
-        await self._enter("coordinator", coordinator.running_server(settings))
-
-    async def stop_all(self):
-        await self.stop()
-        await self.stop("coordinator")
-
+class Cluster(ClusterWithCoordinator):
     async def records(self, count, **settings):
         address = ",".join(map(bootstrap, self.nodes.values()))
         found = await in_thread(partial(consume, address, "t", count, commit=False, **settings))

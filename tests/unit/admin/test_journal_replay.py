@@ -11,8 +11,10 @@ from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.tiered import TieredPart, find_tiered_part
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
+from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.formats.batches.record_batch import TimestampType, validate_crc
+from aquifer_core.formats.log_dir.producer_snapshot import ProducerSnapshotEntry, StoredProducer
 from aquifer_core.journal.entries import Kind, Marker, Outcome, batch_of
 from aquifer_core.journal.logs import NO_LOG
 from aquifer_core.journal.placeholder import coordinates_of, make_placeholder
@@ -202,3 +204,48 @@ def test_a_brokers_files_keep_their_order_when_uploads_overtake_each_other():
         for broker, sequence, created_ms in [(2, 0, 10), (1, 0, 30), (1, 1, 20), (2, 1, 40)]
     ]
     assert in_order_of_arrival(reversed(files)) == files
+
+
+def outcomes(entries):
+    return [
+        (each.offset, each.commit)
+        for each in (Marker.decode(entry) for entry in entries if entry[0] == Kind.MARKER)
+        if each.producer_id == 7
+    ]
+
+
+COMMITTED = Decision(producer_id=7, producer_epoch=0, coordinator_epoch=5, committed=True)
+
+
+def test_a_decision_from_the_manifest_ends_its_transaction_before_the_next_one_begins(spool):
+    log, found = replay(
+        spool, [placed(in_transaction(0), 0)], [in_transaction(1)], decisions=[COMMITTED]
+    )
+
+    assert (outcomes(found), log.end_offset, log.open_transactions) == ([(1, True)], 3, 1)
+
+
+@pytest.mark.parametrize("its_marker", ["mirrored", "in a gap", "expired"])
+def test_an_old_decision_never_ends_a_later_transaction(spool, its_marker):
+    earlier = [placed(in_transaction(0), 0), Marker(1, 0, 1, 7, 0, 5, True).encode()]
+    kept = {"mirrored": earlier, "in a gap": earlier[:1], "expired": []}[its_marker]
+
+    log, _ = replay(
+        spool, [*kept, placed(in_transaction(1), 2)], decisions=[COMMITTED], start=0 if kept else 2
+    )
+
+    assert (log.end_offset, log.open_transactions) == (3, 1)
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_transaction_that_is_open_at_a_gap_keeps_the_outcome_in_its_segment(committed):
+    entry = ProducerSnapshotEntry(7, 0, 0, 0, 0, 1, current_txn_first_offset=0)
+    producers = ProducerState(10, [StoredProducer(entry=entry, committed=committed)])
+    log = LogReplay(Evidence(), TieredPart(0, segment(0, 9)), producers, [FILE])
+
+    found = list(
+        log.mirrored([placed(in_transaction(1), 20, 3), marker(21, 7, commit=not committed)])
+    )
+
+    assert outcomes(found) == [(10, committed), (21, not committed)]
+    assert (log.gaps, log.damage) == ([range(10, 20)], [])

@@ -3,7 +3,7 @@
 import asyncio
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_admin.commands.status import connect_error, kafka_address
+from aquifer_admin.health.processes import connect_error, kafka_address
 from aquifer_standalone.ports import hold_port
 
 

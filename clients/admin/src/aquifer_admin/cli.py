@@ -25,6 +25,7 @@ from aquifer_admin.commands import (
     status,
     store,
     topics,
+    transactions,
     wal,
     why,
 )
@@ -41,6 +42,7 @@ app.add_typer(topics.app, name="topics")
 app.add_typer(segments.app, name="segments")
 app.add_typer(partitions.app, name="partitions")
 app.add_typer(groups.app, name="groups")
+app.add_typer(transactions.app, name="transactions")
 app.add_typer(brokers.app, name="brokers")
 app.add_typer(store.app, name="store")
 app.add_typer(access.app, name="access")

@@ -12,6 +12,8 @@ import grpc.aio
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 Req = TypeVar("Req")
@@ -153,6 +155,7 @@ class Session:
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options
         self._stack = AsyncExitStack()
+        self._identity = ClusterIdentity()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
 
     async def __aenter__(self) -> Self:
@@ -176,7 +179,12 @@ class Session:
     def _peer(self, role: Role | None, addresses: tuple[str, ...]) -> Peer:
         key = (role, addresses)
         if key not in self._peers:
-            channel = connect(list(addresses), settings=self._client_settings())
+            channel = connect(
+                list(addresses),
+                settings=self._client_settings(),
+                identity=self._identity,
+                is_source=role is Role.METADATA,
+            )
             self._stack.push_async_callback(channel.close)
             self._peers[key] = Peer(role, addresses, channel, self.options.timeout_s)
         return self._peers[key]
@@ -195,3 +203,8 @@ def cause(error: AquiferError) -> str:
     if error.reason is not ErrorReason.PEER_UNAVAILABLE:
         return text
     return f"unreachable ({text.rsplit(': ', 1)[-1]})"
+
+
+def is_unsupported(error: AquiferError) -> bool:
+    """Whether the error of a `Peer` says that its service lacks the RPC, as one of an earlier release does."""
+    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)

@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
+from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
@@ -132,12 +133,8 @@ def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
     }
 
 
-def find_gaps(planned: Sequence[PlannedSegment]) -> list[tuple[int, int]]:
-    """Inclusive offset ranges that are missing between a partition's stored segments."""
-    gaps = []
-    covered = planned[0].metadata.start_offset
-    for each in planned:
-        if each.metadata.start_offset > covered:
-            gaps.append((covered, each.metadata.start_offset - 1))
-        covered = max(covered, each.metadata.end_offset + 1)
-    return gaps
+def find_gaps(planned: Sequence[PlannedSegment]) -> Sequence[range]:
+    """The offsets that are missing between a partition's stored segments."""
+    held = [range(each.metadata.start_offset, each.metadata.end_offset + 1) for each in planned]
+    whole = range(held[0].start, max(each.stop for each in held))
+    return audit_offsets(OffsetEvidence(tiered=whole, segments=[(0, each) for each in held])).lost

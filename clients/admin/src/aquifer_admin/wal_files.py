@@ -1,6 +1,6 @@
 """Lists, verifies and rewraps WAL files."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import aclosing
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as catalog_pb2
@@ -42,16 +42,23 @@ async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
 
 
 async def scrub_wal(
-    session: Session, partitions: Collection[TopicIdPartition], *, coordinated: bool, shallow: bool
+    session: Session,
+    partitions: Collection[TopicIdPartition],
+    *,
+    coordinated: bool,
+    shallow: bool,
+    referenced: Mapping[WalFileId, set[TopicIdPartition]],
 ) -> list[Document]:
-    """Finds missing and corrupt files among those that the partitions need."""
+    """Finds missing and corrupt files among those that the partitions need according to metadata, and the `referenced` ones."""
     cluster_id = (await describe_wal(session)).cluster_id
     namespace = wal_namespace(cluster_id) if coordinated else cluster_id
     files_of = needed_files if coordinated else _pinned_files
     peer = session.peer(Role.STORAGE)
     stub = WalStorageServiceStub(peer.channel)
     found: dict[tuple[WalFileId, TopicIdPartition], str] = {}
-    for file, users in (await files_of(session, partitions)).items():
+    listed = await files_of(session, partitions)
+    for file in listed.keys() | referenced.keys():
+        users = listed.get(file, set()) | referenced.get(file, set())
         request = storage_pb2.DescribeWalFileRequest(
             cluster_id=namespace, name=str(file), verify=not shallow
         )
@@ -71,7 +78,7 @@ async def scrub_wal(
     return [
         {"partition": each.partition, "file": str(file), "problem": problem}
         for (file, each), problem in sorted(found.items())
-        if each in needed.get(file, ())
+        if each in needed.get(file, ()) or each in referenced.get(file, ())
     ]
 
 

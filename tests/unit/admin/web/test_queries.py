@@ -29,7 +29,7 @@ def test_a_large_cluster_shortens_the_wait_for_its_own_and_a_topics_queries(
         return await hang() if name else combine(snapshot, snapshot.topics, [], [])
 
     monkeypatch.setattr(module, "read_extents", read_extents)
-    monkeypatch.setattr(module, "status", hang)
+    monkeypatch.setattr(module, "read_health", hang)
     # Virtual time would pass while a thread works.
     monkeypatch.setattr(asyncio, "to_thread", at_once)
 

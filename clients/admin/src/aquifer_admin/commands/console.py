@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from aquifer_rpc.settings import TelemetrySettings
 
 from aquifer_admin.command import command
 from aquifer_admin.connection import Session
@@ -78,9 +79,11 @@ async def console(
             "with TLS the console needs --token-file with a viewer's token; visitors sign in with one too"
         )
     # The web framework would slow the start of every other command.
+    from aquifer_rpc.telemetry.setup import telemetry  # noqa: PLC0415
+
     from aquifer_admin.web.server import serving, stop_signal  # noqa: PLC0415
 
-    with stop_signal() as stopped:
+    with telemetry(TelemetrySettings(), "aquifer-console"), stop_signal() as stopped:
         async with serving(session, settings) as url:
             report = Report(document={"url": url}, body=f"The console is at {url}")
             emit(report, as_json=context.params["as_json"])

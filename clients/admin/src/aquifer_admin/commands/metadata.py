@@ -2,12 +2,14 @@
 
 import time
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
+from aquifer_core.health.findings import Finding
 from aquifer_rpc.request_context import despite_outdated_database
 from rich.progress import Progress
 
@@ -17,6 +19,8 @@ from aquifer_admin.command import command
 from aquifer_admin.commands import metadata_topic
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
+from aquifer_admin.health.audit import audit_database
+from aquifer_admin.health.output import finding_documents, finding_lines
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
 from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, by_partition, find_gaps
 from aquifer_admin.rebuilding import Holdings, apply, plan, read_holdings
@@ -71,7 +75,7 @@ _JOURNAL = (
     _PARTITION[-1],
 )
 _DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
-_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or accept the loss."
+_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss`."
 _CLUSTER = (
     Column(key="cluster_id", header="CLUSTER ID"),
     Column(key="source", header="SETTINGS FROM"),
@@ -177,10 +181,20 @@ async def rebuild(
                 # The restore may have cancelled the partition deletion that rejected them.
                 again = await plan(metadata, segments, offline=offline)
                 refused = await apply(metadata, again, progress)
-        if write and topic is None and restore is None:
+        if write and topic is None and not (restore and restore.result.version):
             await complete_segment_rebuild(metadata)
         journal = await _rebuild_journal(session, restore, planned, refused, progress)
-    return _report(holdings, planned, refused, restore, ownership, journal=journal, applied=write)
+        findings = await audit_database(metadata, topic or "") if write else []
+    return _report(
+        holdings,
+        planned,
+        refused,
+        restore,
+        ownership,
+        journal=journal,
+        findings=findings,
+        applied=write,
+    )
 
 
 async def _rebuild_journal(
@@ -264,6 +278,7 @@ def _report(
     ownership: dict[str, Ownership],
     *,
     journal: RebuiltJournal | None,
+    findings: Sequence[Finding],
     applied: bool,
 ) -> Report:
     rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
@@ -271,6 +286,7 @@ def _report(
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": each} for each in journal.damage] if journal else []
     failed = bool(refusals or holdings.damage or damage or (restore and restore.corrupt))
+    failed |= any(each.is_error for each in findings)
     cluster = None if restore is None else _cluster_row(restore)
     others = [
         {"topic": name, "topic_id": topic_id, "ownership": str(ownership[topic_id])}
@@ -288,6 +304,7 @@ def _report(
         "other_topics": others,
         "cluster": cluster,
         "journal": journal and asdict(journal),
+        "findings": finding_documents(findings),
     }
     title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
     body = stacked(
@@ -301,6 +318,7 @@ def _report(
         *([table("Refused", _REFUSED, refusals)] if refusals else []),
         *([table("Other topics", _OTHER, others, caption=_OTHER_CAPTION)] if others else []),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
+        *finding_lines(findings),
         _next_step(restore, applied=applied),
     )
     return Report(document=document, body=body, exit_code=int(failed))
@@ -315,7 +333,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         return "Check that BROKERS lists every broker that has a disk (override with --broker), then repeat with --apply."
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
-    return f"Start the {services} and {brokers}. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
+    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:
@@ -360,5 +378,5 @@ def _partition_row(
             each.metadata.segment_size_bytes for each in segments if each.action is Action.ADD
         ),
         "past_retention": restore and _past_retention(topic_id, segments, restore),
-        "gaps": [f"{first}-{last}" for first, last in find_gaps(segments)],
+        "gaps": list(map(offsets_text, find_gaps(segments))),
     }

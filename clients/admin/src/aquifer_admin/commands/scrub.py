@@ -8,21 +8,24 @@ import typer
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer_core.config.topic import is_coordinated, may_have_placeholders
+from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.health.audit import accept_command
 from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin import documents
 from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import find_topic, partitions_of
+from aquifer_admin.cluster import find_topic, partitions_of, read_snapshot
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
+from aquifer_admin.health.output import finding_documents, finding_lines
 from aquifer_admin.in_turn import in_turn
+from aquifer_admin.losses import TopicLosses
 from aquifer_admin.managed import managers_of
 from aquifer_admin.render import Column, Report, as_bytes, stacked, table
 from aquifer_admin.segment_lookup import deleted_partition
 from aquifer_admin.units import seconds
-from aquifer_admin.wal_files import scrub_wal
 
 _FINDING = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -45,7 +48,9 @@ _WAL_FINDING = (
     Column(key="partition", header="PARTITION", justify="right"),
     Column(key="problem", header="FINDING", bad=bool),
     Column(key="file", header="WAL FILE"),
+    Column(key="offsets", header="OFFSETS", wraps=True),
 )
+_GAP = (_WAL_FINDING[0], _WAL_FINDING[-1])
 _RUN_TIMEOUT_S = 600.0
 
 
@@ -79,6 +84,13 @@ async def scrub(
             "--heal", help="Remove proven orphans; copy missing segments again from a broker."
         ),
     ] = False,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss",
+            help="Heal, then give up the records that stay lost: delete the rest of their segments, and let consumers skip them.",
+        ),
+    ] = False,
     shallow: Annotated[
         bool, typer.Option("--shallow", help="Only check that objects exist; read no data.")
     ] = False,
@@ -95,24 +107,43 @@ async def scrub(
         ),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
-    """Find missing, extra and corrupt segments, and damaged WAL files. Read-only without --heal. Exits with 1 if problems remain."""
+    """Audit a topic's offsets, and find missing, extra and corrupt segments and damaged WAL files.
+
+    Read-only without --heal or --accept-loss. Exits with 1 if problems remain.
+    """
+    heal |= accept_loss
     wal: list[Document] | None = None
-    if topic_id is None or partition is None:
-        found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
+    losses = None
+    if topic_id is None or partition is None or accept_loss:
+        snapshot = await read_snapshot(session.peer(Role.METADATA))
+        found = await find_topic(session.peer(Role.METADATA), topic, topic_id, snapshot=snapshot)
         partitions = partitions_of(found, partition)
+        losses = TopicLosses(session, snapshot, found, map(tip_from_pb, partitions))
+        if accept_loss:
+            await losses.require_right_store()
         if may_have_placeholders(found.configs):
-            wal = await scrub_wal(
-                session,
-                set(map(tip_from_pb, partitions)),
-                coordinated=is_coordinated(found.configs),
-                shallow=shallow,
-            )
+            wal = await losses.damaged_files(shallow=shallow)
     else:
         partitions = [deleted_partition(topic, topic_id, partition)]
     found_in_each, failed = await in_turn(
         partitions,
-        lambda where: _scrub(session, where, heal=heal, shallow=shallow, timeout_s=run_timeout),
+        lambda where: _scrub(
+            session,
+            where,
+            heal=heal,
+            discard_lost=accept_loss,
+            shallow=shallow,
+            timeout_s=run_timeout,
+        ),
     )
+    if losses and accept_loss:
+        await losses.accept()
+        wal = wal and [each for each in wal if each["offsets"] is None]
+    audit = await losses.audit() if losses else []
+    gaps = [
+        {"partition": each.partition, "offsets": offsets_text(each.offsets)}
+        for each in (losses.accepted if losses else ())
+    ]
     rows = [row for found_in_one in found_in_each for row in found_in_one.findings]
     more = [found_in_one.partition for found_in_one in found_in_each if found_in_one.more]
     errors: list[Document] = [
@@ -124,6 +155,13 @@ async def scrub(
         for where, error in failed
     ]
     ok = not errors and not more and not wal and all(row["healed"] for row in rows)
+    ok &= not any(each.is_error for each in audit)
+    is_lost = wal or any(not row["healed"] and row["action"] != "extra" for row in rows)
+    remedy = (
+        f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition)}."
+        if is_lost and losses
+        else None
+    )
     document = {
         "topic": topic,
         "heal": heal,
@@ -131,6 +169,9 @@ async def scrub(
         "more": more,
         "findings": rows,
         "errors": errors,
+        "audit": finding_documents(audit),
+        "accepted_gaps": gaps,
+        "remedy": remedy,
     }
     body = table(f"Findings in {topic}", _FINDING, rows, caption=_left(more))
     if wal is not None:
@@ -138,6 +179,9 @@ async def scrub(
         body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))
     if errors:
         body = stacked(body, table("Scrub incomplete", _ERROR, errors))
+    if gaps:
+        body = stacked(body, table("Accepted gaps", _GAP, gaps))
+    body = stacked(body, *finding_lines(audit), *filter(None, [remedy]))
     return Report(document=document, body=body, exit_code=int(not ok))
 
 
@@ -146,6 +190,7 @@ async def _scrub(
     where: partition_pb2.TopicIdPartition,
     *,
     heal: bool,
+    discard_lost: bool,
     shallow: bool,
     timeout_s: float,
 ) -> _Found:
@@ -154,7 +199,11 @@ async def _scrub(
     peer = known[0][0] if known else session.replicas(Role.MANAGER)[0]
     stub = RemoteLogManagerServiceStub(peer.channel)
     request = manager_pb2.RunTaskRequest(
-        topic_id_partition=where, type=manager_pb2.TASK_TYPE_SCRUB, heal=heal, shallow=shallow
+        topic_id_partition=where,
+        type=manager_pb2.TASK_TYPE_SCRUB,
+        heal=heal,
+        discard_lost=discard_lost,
+        shallow=shallow,
     )
     answer = await peer.ask(stub.RunTask, request, timeout_s=timeout_s, once=True)
     return _Found(

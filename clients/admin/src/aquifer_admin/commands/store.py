@@ -16,7 +16,7 @@ from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
 from aquifer_admin.render import Column, Report, as_duration, progress_by_count, table
 
-app = typer.Typer(help="Check or adopt the object store.", no_args_is_help=True)
+app = typer.Typer(help="Check, adopt or share the object store.", no_args_is_help=True)
 
 # Added to --timeout for the whole set of checks, because the store may be slow.
 _SUITE_S = 600.0
@@ -58,6 +58,27 @@ async def adopt(
             "previous_location": previous.location if previous else None,
         },
         body=f"Adopted {location}.{undo}",
+    )
+
+
+@command(app, "share")
+async def share(session: Session) -> Report:
+    """Let an empty database start a new cluster in a bucket and key prefix that hold another one.
+
+    If it replaces a lost database, run `aquifer metadata rebuild` instead: the new cluster has none of the old one's topics.
+    """
+    peer = session.peer(Role.METADATA)
+    stub = RemoteStoreServiceStub(peer.channel)
+    owner = await peer.ask(stub.DescribeOwner, store_pb2.DescribeOwnerRequest())
+    await peer.ask(
+        stub.AdmitNewCluster, store_pb2.AdmitNewClusterRequest(cluster_id=owner.cluster_id)
+    )
+    result = (
+        "may share its store now. Start its brokers" if owner.is_new else "already uses its store"
+    )
+    return Report(
+        document={"cluster_id": owner.cluster_id, "changed": owner.is_new},
+        body=f"Cluster {owner.cluster_id} {result}.",
     )
 
 

@@ -1,7 +1,8 @@
 """Chooses a cluster manifest and has the metadata service restore it."""
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
@@ -17,9 +18,8 @@ from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.client.calls import call_upload
-from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.connection import Peer, Role, Session, is_unsupported
 from aquifer_admin.rebuild_plan import by_partition
 from aquifer_admin.rebuilding import Holdings
 from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
@@ -138,7 +138,7 @@ async def describe_recovery(peer: Peer) -> recovery_pb2.DescribeRecoveryResponse
     try:
         return await peer.ask(stub.DescribeRecovery, recovery_pb2.DescribeRecoveryRequest())
     except AquiferError as error:
-        if _is_unsupported(error):
+        if is_unsupported(error):
             return None
         raise
 
@@ -173,9 +173,27 @@ async def list_clusters(peer: Peer) -> manifest_pb2.ListManifestsResponse | None
             stub.ListManifests, manifest_pb2.ListManifestsRequest(with_owners=True)
         )
     except AquiferError as error:
-        if _is_unsupported(error):
+        if is_unsupported(error):
             return None
         raise
+
+
+async def await_newer_manifest(
+    session: Session, state: recovery_pb2.DescribeRecoveryResponse
+) -> bool:
+    """Whether the store gets a manifest that was exported after `state` within a few seconds."""
+    with suppress(AquiferError):
+        for _ in range(20):
+            listing = await list_clusters(session.peer(Role.STORAGE))
+            if listing is None or listing.read_only:
+                break
+            if any(
+                each.cluster_id == state.cluster_id and each.sequence > state.manifest_sequence
+                for each in listing.manifests
+            ):
+                return True
+            await asyncio.sleep(0.25)
+    return False
 
 
 async def plan_own_restore(
@@ -288,9 +306,5 @@ def _unless_unsupported() -> Iterator[None]:
     try:
         yield
     except AquiferError as error:
-        if not _is_unsupported(error):
+        if not is_unsupported(error):
             raise
-
-
-def _is_unsupported(error: AquiferError) -> bool:
-    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)

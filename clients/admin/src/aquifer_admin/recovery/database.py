@@ -1,19 +1,11 @@
-"""Asks the metadata service whether its database can be trusted, and tells it when a rebuild of segments is complete."""
+"""Tells the metadata service when a rebuild of segments is complete."""
 
 from aquifer.metadata.v1 import database_service_pb2 as pb
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session
-
-
-async def database_findings(session: Session) -> tuple[list[str], list[str]]:
-    """The errors and the warnings of all replicas, each once."""
-    found = await in_parallel(map(_describe, session.replicas(Role.METADATA)))
-    errors = {f"database: {each.error}": None for each in found if each.error}
-    return list(errors), list({warning: None for each in found for warning in each.warnings})
+from aquifer_admin.connection import Peer
 
 
 async def complete_segment_rebuild(peer: Peer) -> None:
@@ -35,11 +27,3 @@ async def complete_segment_rebuild(peer: Peer) -> None:
             " stop all brokers and repeat without --segments-only",
             reason=ErrorReason.DATABASE_OUTDATED,
         )
-
-
-async def _describe(peer: Peer) -> pb.DescribeDatabaseResponse:
-    method = DatabaseServiceStub(peer.channel).DescribeDatabase
-    try:
-        return await peer.ask(method, pb.DescribeDatabaseRequest())
-    except AquiferError:
-        return pb.DescribeDatabaseResponse()  # an older service, or an outage that health reports

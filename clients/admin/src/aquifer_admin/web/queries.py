@@ -3,32 +3,28 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Self, TypeVar
+from typing import Final, Self, TypeVar
 
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 from aquifer.metadata.v1.remote_log_metadata_service_pb2 import GetSegmentHistoryRequest
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_core.errors import AquiferError
-from aquifer_rpc.client.calls import call_unary
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from aquifer_admin import documents
 from aquifer_admin.cluster import in_parallel, read_segments, read_snapshot
-from aquifer_admin.commands.status import status
-from aquifer_admin.connection import Peer, Role, Session, cause
+from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.coordinated.journal import read_pins, read_shards
 from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
 from aquifer_admin.documents import Document
 from aquifer_admin.explanations import read_explanations
+from aquifer_admin.health.processes import probe
+from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.kafka.positions import Position, topic_positions
-from aquifer_admin.managed import read_partitions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
-from aquifer_admin.wal_files import describe_wal
 from aquifer_admin.wal_pins import pin_document, read_leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 
@@ -49,15 +45,6 @@ class Service:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Health:
-    """The document of `aquifer status`, and the partitions whose tiering fails or is paused."""
-
-    status: Document
-    failing: Sequence[Document]
-    paused: Sequence[Document]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Brokers:
     """The broker nodes; none if the services are used only by Apache Kafka."""
 
@@ -67,10 +54,9 @@ class Brokers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wal:
-    """The partitions that keep WAL files, the oldest first, and whether their deletion is suspended."""
+    """The partitions that keep WAL files, the oldest first."""
 
     pins: Sequence[Document]
-    is_suspended: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,7 +97,7 @@ class Queries:
         )
 
     async def health(self) -> Reading[Health]:
-        return await self._read_of_cluster("health", self._health)
+        return await self._read_of_cluster("health", lambda: read_health(self._session))
 
     async def brokers(self) -> Reading[Brokers]:
         return await self._read_of_cluster("brokers", self._brokers)
@@ -171,17 +157,6 @@ class Queries:
     async def _read_of_topic(self, key: Hashable, query: Callable[[], Awaitable[T]]) -> Reading[T]:
         return await self._of_topics.read(key, query, self._wait_s)
 
-    async def _health(self) -> Health:
-        document = (await status(self._session)).document
-        totals, rows = document["partitions"] or {}, []
-        if totals.get("failing_partitions") or totals.get("paused_partitions"):
-            rows = await read_partitions(self._session, "")
-        return Health(
-            status=document,
-            failing=[each for each in rows if each["last_error_reason"]],
-            paused=[each for each in rows if each["paused"]],
-        )
-
     async def _brokers(self) -> Brokers:
         snapshot = await read_snapshot(self._metadata)
         return Brokers(
@@ -195,7 +170,6 @@ class Queries:
             pins += map(pin_document, await read_pins(self._session))
         return Wal(
             pins=sorted(pins, key=lambda each: -each["oldest_age_ms"]),
-            is_suspended=(await describe_wal(self._session)).suspended,
         )
 
     async def _usage(self) -> Usage:
@@ -221,13 +195,8 @@ def _usage(extents: Extents, prices: Prices) -> Usage:
 
 
 async def _service(role: Role, peer: Peer) -> Service:
-    stub: Any = health_pb2_grpc.HealthStub(peer.channel)
-    try:
-        request = health_pb2.HealthCheckRequest()
-        answer = await call_unary(stub.Check, request, deadline_s=_HEALTH_DEADLINE_S, retry=False)
-        problem = None if answer.status == answer.SERVING else "not serving"
-    except AquiferError as error:
-        problem = cause(error)
+    found = await probe(peer, deadline_s=_HEALTH_DEADLINE_S)
+    problem = None if found["state"] == "serving" else found["error"] or found["state"]
     return Service(role=role, address=peer.address, problem=problem)
 
 

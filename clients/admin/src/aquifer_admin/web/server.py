@@ -17,6 +17,10 @@ from aiohttp.http import HttpProcessingError
 from aquifer_core.bounds.console import CONSOLE_REQUEST
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.auth.exposure import is_loopback
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.telemetry.findings import FindingsGauge
+from opentelemetry.metrics import get_meter_provider
+from opentelemetry.sdk.metrics import MeterProvider
 
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.traces.client import TraceQueries
@@ -65,6 +69,15 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
         # On a large cluster the first visitor would otherwise wait for every query.
         warming = asyncio.create_task(overview.read(site.queries))
         stack.callback(warming.cancel)
+        if isinstance(get_meter_provider(), MeterProvider):
+            gauge = FindingsGauge()
+
+            async def record() -> None:
+                gauge.record((await overview.read(site.queries))["findings"])
+
+            await stack.enter_async_context(
+                SupervisedLoop("console findings", record, interval_s=60)
+            )
         yield _url(listening)
 
 

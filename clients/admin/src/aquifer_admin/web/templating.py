@@ -28,6 +28,7 @@ def load_templates() -> jinja2.Environment:
         "text": as_text,
         "number": as_count,
         "counted": counted,
+        "sentence": lambda text: text and f"{text[0].upper()}{text[1:].removesuffix('.')}.",
         "time": _time,
         "fine_duration": _fine_duration,
         "money": as_money,

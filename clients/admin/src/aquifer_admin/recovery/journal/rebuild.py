@@ -13,6 +13,8 @@ from typing import Final
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.gaps import offsets_text, without
+from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import iter_batches
@@ -22,6 +24,7 @@ from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
+from aquifer_rpc.convert.health import gap_from_pb
 from rich.progress import Progress
 
 from aquifer_admin.cluster import in_parallel
@@ -106,6 +109,17 @@ class _Rebuild:
                 start_offset=each.log_start_offset,
                 end_offset=each.end_offset,
                 log_append_time=stamped,
+                decisions=[
+                    Decision(
+                        producer_id=one.producer_id,
+                        producer_epoch=one.producer_epoch,
+                        coordinator_epoch=one.coordinator_epoch,
+                        committed=one.committed,
+                    )
+                    for one in each.decisions
+                ],
+                decided_from=each.end_offset,
+                accepted=[gap_from_pb(gap).offsets for gap in each.accepted_gaps],
             )
         self._known = frozenset(self._logs)
         self._ignored = {*ids, *map(KafkaUuid.parse, restore.result.excluded_topic_ids)}
@@ -284,7 +298,7 @@ class _Rebuild:
         while offset < gap.stop and (chunks := await database.chunks({key: offset})):
             for entry in split_entries(b"".join(each.entries for each in chunks)):
                 batch = batch_of(entry)
-                is_padding = entry[0] == Kind.MARKER and batch.producer_id < 0
+                is_padding = entry[0] == Kind.MARKER and Marker.decode(entry).is_in_gap
                 if batch.last_offset in gap and not is_padding:
                     self._spool.add_entries(0, [(key, entry)])
             offset = chunks[-1].end_offset
@@ -307,8 +321,8 @@ class _Rebuild:
             await writer.add_entries(key, tiered.released_offset, entries)
             snapshot = log.producers.to_snapshot() if len(log.producers) else b""
             stored = StoredLog(key, log.bounds, log.end_offset, snapshot)
-            await writer.add_log(stored, self._name(key), log.rewind_offset or 0)
-        gaps = [f"{each[0]}-{each[-1]}" for each in log.gaps]
+            await writer.add_log(stored, self._name(key), log.rewind_offset or 0, log.gaps)
+        gaps = list(map(offsets_text, without(log.gaps, self._logs[key].accepted)))
         for text in (*(f"offsets {each} are missing" for each in gaps), *log.damage):
             self._note(key, text)
         topic_id, partition = split_key(key)

@@ -1,10 +1,11 @@
 """Works out one partition's log, without I/O."""
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
+from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
@@ -14,6 +15,7 @@ from aquifer_core.formats.batches.record_batch import (
 )
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
 from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.producers.entry import ProducerEntry
 from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
@@ -21,7 +23,6 @@ from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 from aquifer_admin.recovery.journal.spool import Undecided
 from aquifer_admin.recovery.journal.tiered import TieredPart
 
-_NO_PRODUCER: Final = -1
 # Brokers lead one gap above the epoch that a rebuild has recorded, and the next rebuild may find no trace of that.
 _EPOCH_STEP: Final = 2 * EPOCH_GAP
 
@@ -36,6 +37,8 @@ class Evidence:
         end_offset: The mirror has reached it.
         log_append_time: The topic's timestamp type; None if it leaves that to the brokers.
         displaced_aborts: By producer id, the offsets of abort markers that a later owner gave away.
+        decisions: From the manifest. Their markers, if any, are at or after `decided_from`.
+        accepted: The offsets whose loss an operator has accepted.
     """
 
     manifest_epoch: int = 0
@@ -44,6 +47,9 @@ class Evidence:
     end_offset: int = 0
     log_append_time: bool | None = None
     displaced_aborts: dict[int, list[int]] = field(default_factory=dict)
+    decisions: Sequence[Decision] = ()
+    decided_from: int = 0
+    accepted: Sequence[range] = ()
 
 
 class LogReplay:
@@ -76,7 +82,10 @@ class LogReplay:
         self._missing_files: dict[WalFileId, int] = {}
         self._leader_epoch = evidence.leader_epoch
         self._is_stamped = False
+        self._last_end, self._last_epoch = tiered.end_offset, max(tiered.released_epoch, 0)
         self._doubtful: set[int] = set()
+        # The producers reflect every marker from this offset on.
+        self._known_from = 0 if len(producers) else tiered.end_offset
 
     @property
     def bounds(self) -> Bounds:
@@ -88,8 +97,8 @@ class LogReplay:
 
     @property
     def open_transactions(self) -> int:
-        """They hang until an operator aborts them."""
-        return sum(each.txn_first_offset is not None for each in self.producers.entries())
+        """They hang until an operator ends them."""
+        return len(self._open())
 
     def mirrored(self, entries: Iterable[bytes]) -> Iterator[bytes]:
         """Takes the entries after the tiered part, in order. They keep their offsets, also after a gap."""
@@ -98,33 +107,35 @@ class LogReplay:
             batch = batch_of(found)
             if batch.base_offset < self.end_offset:
                 continue  # It contradicts a segment. The rest of its offsets are a gap.
-            self._skip_to(batch.base_offset)
+            yield from self._skip_to(batch.base_offset)
             entry = self._settled(found) if found[0] == Kind.MARKER else found
             self._append(entry)
             if self.end_offset > start:
                 self._check(entry, batch)
                 yield entry
-        self._skip_to(max(start, self._evidence.end_offset))
+        yield from self._skip_to(max(start, self._evidence.end_offset))
 
     def unmirrored(self, batches: Iterable[Undecided], now_ms: int) -> Iterator[bytes]:
         """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional one: its transaction is unknown, and can only be aborted.
+        No marker follows a transactional one: the outcome of its transaction is unknown.
         """
         self._leader_epoch += _EPOCH_STEP
         mirrored_end, epoch = self.end_offset, self._leader_epoch
         if self.rewind_offset is None:
             self.rewind_offset = mirrored_end
+        for producer in self._open():
+            if (committed := self._outcome(producer)) is not None:
+                yield self._end(producer, epoch, now_ms, commit=committed)
         for each in batches:
             if self._is_admitted(each):
                 self.reordered_from = mirrored_end
                 self._append(entry := self._placed(each, epoch))
                 self._check(entry, batch_of(entry))
                 yield entry
-        has_last_offset = not self.gaps or self.gaps[-1].stop < self.end_offset
-        if not has_last_offset:
-            # A copy ends with its last entry. Consumers skip this one.
-            yield Marker(self.end_offset - 1, epoch, now_ms, _NO_PRODUCER, -1, -1, False).encode()
+        if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
+            # A copy ends with its last entry.
+            yield Marker.padding(self.end_offset - 1, epoch).encode()
         if missing := self._missing_files:
             file, offset = next(iter(missing.items()))
             self.damage.append(
@@ -132,8 +143,35 @@ class LogReplay:
                 + (f", as are {len(missing) - 1} more" if len(missing) > 1 else "")
             )
 
-    def _skip_to(self, offset: int) -> None:
-        """What was skipped may have aborted any open transaction."""
+    def _open(self) -> list[ProducerEntry]:
+        return [each for each in self.producers.entries() if each.txn_first_offset is not None]
+
+    def _outcome(self, producer: ProducerEntry) -> bool | None:
+        """Of a transaction that is open where the mirror ends, if its last segment or the manifest has it."""
+        if producer.producer_id in self._doubtful:
+            return None
+        if self._known_from <= self._evidence.decided_from:
+            for each in self._evidence.decisions:
+                if each.producer_id == producer.producer_id and each.decides(
+                    producer.epoch, producer.coordinator_epoch
+                ):
+                    producer.coordinator_epoch = each.coordinator_epoch
+                    return each.committed
+        return producer.txn_committed
+
+    def _end(
+        self, producer: ProducerEntry, leader_epoch: int, time_ms: int, *, commit: bool
+    ) -> bytes:
+        epochs = producer.epoch, max(producer.coordinator_epoch, 0)
+        self._append(
+            entry := Marker(
+                self.end_offset, leader_epoch, time_ms, producer.producer_id, *epochs, commit
+            ).encode()
+        )
+        return entry
+
+    def _skip_to(self, offset: int) -> Iterator[bytes]:
+        """Puts the markers of known outcomes into a gap. It may have aborted any other open transaction."""
         start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
@@ -141,12 +179,16 @@ class LogReplay:
             self.producers = ProducerState()
         if gap := range(max(self.end_offset, start), offset):
             self.gaps.append(gap)
-        self._doubtful.update(
-            each.producer_id
-            for each in self.producers.entries()
-            if each.txn_first_offset is not None
-        )
-        self.end_offset = offset
+        for each in self._open():
+            if (
+                each.txn_committed is None
+                or self.end_offset == offset
+                or each.producer_id in self._doubtful
+            ):
+                self._doubtful.add(each.producer_id)
+            else:
+                yield self._end(each, self._last_epoch, -1, commit=each.txn_committed)
+        self.end_offset = self._known_from = offset
 
     def _settled(self, entry: bytes) -> bytes:
         """A commit becomes an abort if it would also commit records whose own marker is lost."""
@@ -195,7 +237,8 @@ class LogReplay:
         batch = batch_of(entry)
         marker = Marker.decode(entry).record if entry[0] == Kind.MARKER else None
         self.producers.apply(batch, AppendedBatch.of(batch), marker)
-        self.end_offset = batch.next_offset
+        self.end_offset = self._last_end = batch.next_offset
+        self._last_epoch = batch.partition_leader_epoch
         self.producers.on_high_watermark(self.end_offset)
         self._leader_epoch = max(self._leader_epoch, batch.partition_leader_epoch)
         if marker is None:
@@ -206,5 +249,7 @@ class LogReplay:
         is_newer = batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
         if is_newer and self.rewind_offset is None:
             self.rewind_offset = batch.base_offset
-        if entry[0] == Kind.BATCH and (file := coordinates_of(batch).file) not in self._files:
+        if entry[0] != Kind.BATCH or (file := coordinates_of(batch).file) in self._files:
+            return
+        if not any(batch.last_offset in each for each in self._evidence.accepted):
             self._missing_files.setdefault(file, batch.base_offset)

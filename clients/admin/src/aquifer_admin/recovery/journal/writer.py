@@ -1,17 +1,19 @@
 """Writes a new generation of the journal, to the mirror and to the database."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.journal.entries import Kind, batch_of, encode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, start_of
-from aquifer_core.journal.logs import NO_LOG, ONLY_SHARD, LogKey
+from aquifer_core.journal.logs import NO_LOG, ONLY_SHARD, LogKey, split_key
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, StoredLog
+from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_rpc.journal_convert import chunk_to_pb, log_to_pb
 
 from aquifer_admin.connection import Peer
@@ -55,7 +57,9 @@ class GenerationWriter:
             self._part.chunks.append(chunk_to_pb(chunk))
             start_offset = end_offset
 
-    async def add_log(self, log: StoredLog, topic: str, rewind_offset: int) -> None:
+    async def add_log(
+        self, log: StoredLog, topic: str, rewind_offset: int, gaps: Sequence[range] = ()
+    ) -> None:
         """Adds a log's state after its entries."""
         for position in range(0, len(log.producers) or 1, _PART_BYTES):
             piece = log._replace(producers=log.producers[position : position + _PART_BYTES])
@@ -64,6 +68,9 @@ class GenerationWriter:
                 topic=topic,
                 rewind_offset=rewind_offset,
                 producers_position=position,
+                gaps=[
+                    gap_to_pb(Gap(split_key(log.key)[1], each.start, each.stop)) for each in gaps
+                ],
             )
             await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
             self._part.logs.append(message)

@@ -38,7 +38,7 @@ async def read(queries: Queries) -> dict[str, Any]:
         "wal": wal,
         "usage": usage,
         "has_no_nodes": has_no_nodes,
-        "findings": findings(services.value or (), health.value, brokers.value, wal.value),
+        "findings": findings(services.value or (), health.value),
     }
 
 

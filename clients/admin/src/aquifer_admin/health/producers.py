@@ -6,10 +6,10 @@ from typing import Final
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.errors import AquiferError
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Session
+from aquifer_admin.connection import Session, is_unsupported
 from aquifer_admin.documents import Document
 from aquifer_admin.render import as_bytes
 
@@ -17,8 +17,8 @@ _MAX_LINES: Final = 20
 _CAP: Final = "diskless.wal.max.puts.per.second"
 
 
-async def producer_warnings(session: Session, brokers: Sequence[Document]) -> list[str]:
-    """One line for each producer and broker. `brokers` are rows of the status."""
+async def producer_findings(session: Session, brokers: Sequence[Document]) -> list[Finding]:
+    """One for each producer and broker. `brokers` are rows of the status."""
     serving = [each for each in brokers if each["log_service_state"] == "serving"]
     found = await in_parallel(
         _warnings(session, each["broker_id"], each["log_service_address"]) for each in serving
@@ -26,12 +26,16 @@ async def producer_warnings(session: Session, brokers: Sequence[Document]) -> li
     lines = [line for lines in found for line in lines]
     if (more := len(lines) - _MAX_LINES) > 0:
         lines[_MAX_LINES:] = [
-            f"{more} more producers are falling behind; see the metric aquifer.diskless.behind.time."
+            FindingCode.PRODUCER_BEHIND.found(
+                "producers",
+                f"{more} more producers are falling behind",
+                "see the metric aquifer.diskless.behind.time",
+            )
         ]
     return lines
 
 
-def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> str:
+def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     """What holds a producer back, and the settings that help."""
     remedy = (
         f"Raise the producer's {producer.client_setting}."
@@ -46,19 +50,25 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> str:
     requests = (
         "1 request" if producer.window_requests == 1 else f"{producer.window_requests} requests"
     )
-    return (
+    return FindingCode.PRODUCER_BEHIND.found(
+        f"producer {producer.client_id}",
         f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) is falling behind'
         f" on broker {broker_id}: it sends {as_bytes(producer.window_bytes)} in {requests}, then waits"
-        f" for a WAL upload. {remedy}"
+        " for a WAL upload.",
+        remedy,
     )
 
 
-async def _warnings(session: Session, broker_id: int, address: str) -> list[str]:
+async def _warnings(session: Session, broker_id: int, address: str) -> list[Finding]:
     broker = session.broker(address)
     stub = BrokerLogServiceStub(broker.channel)
     try:
         response = await broker.ask(stub.ListProducersBehind, pb.ListProducersBehindRequest())
     except AquiferError as error:
-        is_older = isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
-        return [] if is_older else [f"cannot list the producers that are behind: {error.message}"]
+        cause = f"cannot list the producers that are behind: {error.message}"
+        return (
+            []
+            if is_unsupported(error)
+            else [FindingCode.CHECK_SKIPPED.found(f"broker {broker_id}", cause, "")]
+        )
     return [describe_producer(each, broker_id) for each in response.producers]

@@ -1,9 +1,15 @@
 """Offline and under-replicated partitions, with the brokers each one is missing."""
 
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
+from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.documents import Document
+from aquifer_admin.moves.progress import MoveInProgress
+from aquifer_admin.moves.views import counted
 
 
 def is_under_replicated(partition: pb.Partition) -> bool:
@@ -36,6 +42,42 @@ def count_leaderless(snapshot: pb.ClusterSnapshot) -> int:
     able = _able_to_recover(snapshot)
     partitions = (each for topic in snapshot.topics for each in topic.partitions)
     return sum(each.leader < 0 or _is_recovering(each, able) for each in partitions)
+
+
+def replica_findings(unhealthy: Sequence[Document]) -> Iterator[Finding]:
+    """One for each state among the rows of `unhealthy_partitions`."""
+    by_state = defaultdict(list)
+    for row in unhealthy:
+        by_state[row["state"]].append(row)
+    leaderless = len(unhealthy) - len(by_state.get("under-replicated", ()))
+    for state, rows in by_state.items():
+        awaited = sorted({number for row in rows for number in row["waiting_for"]})
+        brokers = f"broker{'s' * (len(awaited) != 1)} {', '.join(map(str, awaited))}".strip()
+        cause = f"{counted(len(rows), 'partition')} {'is' if len(rows) == 1 else 'are'} {state}"
+        named = ((row["topic"], row["partition"]) for row in rows)
+        if state == "under-replicated":
+            remedy = f"start {brokers}, or wait while the replicas there catch up"
+            yield FindingCode.PARTITION_UNDER_REPLICATED.found("partitions", cause, remedy, named)
+        else:
+            remedy = (
+                f"nothing is read or written there. Start {brokers}"
+                if state == "offline"
+                else f"they serve again after recovery. If it lasts, check the log of {brokers}"
+            )
+            yield FindingCode.PARTITION_OFFLINE.found(
+                f"{leaderless} partitions without leader", cause, remedy, named
+            )
+
+
+def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
+    """One if any is blocked."""
+    if blocked := [each for each in moves if each.blocked_by]:
+        yield FindingCode.MOVE_BLOCKED.found(
+            "moves",
+            f"{counted(len(blocked), 'move')} cannot finish: {blocked[0].blocked_by}",
+            "start the broker, or plan again with `aquifer rebalance`",
+            ((each.topic, each.partition) for each in blocked),
+        )
 
 
 def _able_to_recover(snapshot: pb.ClusterSnapshot) -> set[int]:

@@ -1,9 +1,9 @@
 """The coordinators and their shards, for `aquifer status`."""
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
@@ -12,33 +12,18 @@ from aquifer.storage.v1 import journal_mirror_service_pb2 as mirror_pb2
 from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceStub
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.journal.store import ShardInfo, Shards
-from rich.console import RenderableType
 
 from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.connection import Role, Session
 from aquifer_admin.coordinated.journal import read_shards
 from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, as_duration, table
+from aquifer_admin.health.processes import failed_check, probe
+from aquifer_admin.render import as_duration
 
 _STALLED_MS: Final = 300_000
-_COORDINATOR: Final = (
-    Column(key="address", header="ADDRESS"),
-    Column(key="role", header="ROLE"),
-    Column(key="state", header="STATE", bad=lambda state: state != "serving"),
-    Column(key="error", header="ERROR", wraps=True),
-)
-_SHARD: Final = (
-    Column(key="shard", header="SHARD", justify="right"),
-    Column(key="owner", header="OWNER", bad=lambda owner: owner is None),
-    Column(key="head_sequence", header="HEAD", justify="right"),
-    Column(key="mirrored_sequence", header="MIRRORED", justify="right"),
-    Column(key="checkpoint_sequence", header="CHECKPOINTED", justify="right"),
-    Column(key="floor_lag_ms", header="FLOOR LAG", show=as_duration, justify="right"),
-)
-
-Health = Callable[[Peer], Coroutine[Any, Any, Document]]
-"""Gives a server's `state` and `error`."""
+_REBUILD: Final = "see `aquifer metadata rebuild`"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -47,91 +32,93 @@ class CoordinatorStatus:
 
     coordinators: Sequence[Document] = ()
     shards: Sequence[Document] = ()
-    down: list[str] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
-
-    def tables(self) -> list[RenderableType]:
-        """None without coordinated topics."""
-        if not self.shards:
-            return []
-        return [
-            table("Coordinators", _COORDINATOR, self.coordinators),
-            table("Journal", _SHARD, self.shards),
-        ]
+    findings: list[Finding] = field(default_factory=list)
 
 
 async def coordinator_status(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot
 ) -> CoordinatorStatus:
-    """Checks the coordinators if a topic needs them. A failed lookup is among the errors."""
+    """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
     if any(is_coordinated(each.configs) for each in snapshot.topics):
         try:
-            await _check(session, health, found)
+            await _check(session, found)
         except AquiferError as error:
-            found.errors.append(f"coordinators: {error.message}")
+            found.findings.append(failed_check("coordinators", Role.METADATA, error))
     return found
 
 
-async def _check(session: Session, health: Health, found: CoordinatorStatus) -> None:
+async def _check(session: Session, found: CoordinatorStatus) -> None:
     metadata = session.peer(Role.METADATA)
     stub = WalMetadataServiceStub(metadata.channel)
     described = await metadata.ask(stub.DescribeCoordinators, pb.DescribeCoordinatorsRequest())
     if names := described.topics_without_log:
-        found.errors.append(
-            f"journal: the database has no log for partitions of {', '.join(names)};"
-            " see `aquifer metadata rebuild`"
-        )
+        cause = f"journal: the database has no log for partitions of {', '.join(names)}"
+        found.findings.append(FindingCode.JOURNAL_DAMAGED.found("journal", cause, _REBUILD))
     # The mirror is read first, because it follows the head.
     mirrored = None
     try:
         mirrored = await _mirrored_sequences(session, described.cluster_id)
     except AquiferError as error:
-        found.errors.append(f"journal mirror: {error.message}")
+        found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     if (shards := await read_shards(session)) is None:
         return
     found.shards = [_shard(shards, each, mirrored) for each in shards.shards]
     owners = {each.address for each in shards.shards if each.owner and each.address}
     addresses = sorted(owners.union(described.addresses))
-    states = await in_parallel(health(session.broker(address)) for address in addresses)
+    states = await in_parallel(probe(session.broker(address)) for address in addresses)
     found.coordinators = [
         {"address": address, "role": "owner" if address in owners else "standby", **state}
         for address, state in zip(addresses, states, strict=True)
     ]
     for row in found.coordinators:
-        if row["state"] != "serving" and row["role"] == "owner":
-            found.down.append(f"coordinator at {row['address']}")
-        elif row["state"] != "serving":
-            found.warnings.append(f"the standby coordinator at {row['address']} is {row['state']}")
+        found.findings += _of_coordinator(row, described.impediments.get(row["address"], ""))
     is_any_serving = any(row["state"] == "serving" for row in found.coordinators)
     for info, row in zip(shards.shards, found.shards, strict=True):
-        # A new shard is claimed within a second.
-        if not row["owner"] and (info.term or not is_any_serving):
-            found.down.append(f"shard {info.shard} without coordinator")
-            found.errors.append(
-                f"journal: no coordinator owns shard {info.shard}, so coordinated topics accept no"
-                " records; start one, or see its log"
-            )
-        if info.problem:
-            found.errors.append(f"coordinator at {info.address}: {info.problem}")
-        _check_progress(shards, row, found)
+        found.findings += _of_shard(shards, info, row, is_any_serving=is_any_serving)
 
 
-def _check_progress(shards: Shards, row: Document, found: CoordinatorStatus) -> None:
+def _of_coordinator(row: Document, impediment: str) -> Iterator[Finding]:
+    name = f"coordinator at {row['address']}"
+    if row["state"] != "serving" and row["role"] == "owner":
+        remedy = "coordinated topics take no records until it is back or a standby takes over. Start it, or check its log"
+        yield FindingCode.COORDINATOR_DOWN.found(name, f"the {name} is {row['state']}", remedy)
+    elif row["state"] != "serving":
+        yield FindingCode.COORDINATOR_IMPAIRED.found(
+            name, f"the standby {name} is {row['state']}", "start it, or check its log"
+        )
+    elif impediment:
+        remedy = "it leaves the lease to any other; check AQUIFER_COORDINATOR_STORAGE__ENDPOINTS and its log"
+        yield FindingCode.COORDINATOR_IMPAIRED.found(
+            name, f"the {row['role']} {name} is impaired: {impediment}", remedy
+        )
+
+
+def _of_shard(
+    shards: Shards, info: ShardInfo, row: Document, *, is_any_serving: bool
+) -> Iterator[Finding]:
+    name = f"shard {info.shard}"
+    # A new shard is claimed within a second.
+    if not row["owner"] and (info.term or not is_any_serving):
+        cause = f"journal: no coordinator owns {name}, so coordinated topics accept no records"
+        yield FindingCode.COORDINATOR_DOWN.found(
+            f"{name} without coordinator", cause, "start one, or see its log"
+        )
+    if info.problem:
+        yield FindingCode.SHARD_NOT_SERVED.found(
+            name, f"coordinator at {info.address}: {info.problem}", ""
+        )
     if (row["mirrored_sequence"] or 0) > row["head_sequence"]:
-        found.errors.append(
-            f"journal: shard {row['shard']} ends at round {row['head_sequence']}, but the bucket has round"
-            f" {row['mirrored_sequence']}; the database is out of date, see `aquifer metadata rebuild`"
+        cause = f"journal: {name} ends at round {row['head_sequence']}, but the bucket has round {row['mirrored_sequence']}"
+        yield FindingCode.DATABASE_OUTDATED.found(
+            name, cause, f"the database is out of date, {_REBUILD}"
         )
     # The floor moves in steps of an epoch, which can be long.
     elif row["owner"] and (row["floor_lag_ms"] or 0) > max(
         _STALLED_MS, shards.wal_epoch - shards.wal_floor
     ):
-        found.warnings.append(
-            f"the checkpoint of shard {row['shard']} is {as_duration(row['floor_lag_ms'])} behind,"
-            " so its WAL files accumulate; see its coordinator's log"
-        )
+        cause = f"the checkpoint of {name} is {as_duration(row['floor_lag_ms'])} behind, so its WAL files accumulate"
+        yield FindingCode.CHECKPOINT_BEHIND.found(name, cause, "see its coordinator's log")
 
 
 def _shard(shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None) -> Document:

@@ -3,24 +3,25 @@
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.runtime.checked_clock import CLOCK_TOLERANCE_MS
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.health.processes import failed_check
 from aquifer_admin.render import as_duration
 
 _REMEDY = "synchronize the clocks"
 
 
-async def clock_errors(session: Session, serving: set[str]) -> list[str]:
-    """One line for each process whose clock is off. `serving` has the addresses worth asking."""
+async def clock_findings(session: Session, serving: set[str]) -> list[Finding]:
+    """One for each process whose clock is off. `serving` has the addresses worth asking."""
     replicas = [each for each in session.replicas(Role.METADATA) if each.address in serving]
     lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
     return list(dict.fromkeys(lines))
 
 
-def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[str]:
+def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[Finding]:
     """The wrong clocks in the response of the metadata replica at an address."""
     lines = []
     database_skew_ms = clocks.database_time_ms - clocks.service_time_ms
@@ -31,18 +32,19 @@ def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[str]
     return lines + [_line(each.process, each.skew_ms, reference) for each in clocks.skews]
 
 
-async def _errors(metadata: Peer) -> list[str]:
+async def _errors(metadata: Peer) -> list[Finding]:
     stub = ClusterMetadataServiceStub(metadata.channel)
     try:
         clocks = await metadata.ask(stub.DescribeClocks, pb.DescribeClocksRequest())
     except AquiferError as error:
-        is_older = isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
-        return [] if is_older else [f"clock: {error.message}"]
+        return [] if is_unsupported(error) else [failed_check("clock", Role.METADATA, error)]
     return describe_skews(clocks, metadata.address)
 
 
-def _line(process: str, skew_ms: int, reference: str) -> str:
+def _line(process: str, skew_ms: int, reference: str) -> Finding:
     direction = "ahead of" if skew_ms > 0 else "behind"
     # Rounded, so that a skew of eight days less the network's delay does not read 7d23h.
     amount = as_duration(round(abs(skew_ms), -3))
-    return f"clock: {process} is {amount} {direction} {reference}; {_REMEDY}"
+    return FindingCode.CLOCK_WRONG.found(
+        process, f"clock: {process} is {amount} {direction} {reference}", _REMEDY
+    )

@@ -1,0 +1,106 @@
+"""`aquifer transactions`: decide a transaction whose outcome is lost."""
+
+from typing import Annotated
+
+import typer
+from aquifer.broker.v1.broker_log_service_pb2 import EndHangingTransactionsRequest
+from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
+
+from aquifer_admin.bounds import MAX_INT32
+from aquifer_admin.cluster import read_snapshot
+from aquifer_admin.command import command
+from aquifer_admin.connection import Role, Session
+from aquifer_admin.documents import Document
+from aquifer_admin.render import Column, Report, stacked, table
+
+app = typer.Typer(
+    help="End the hanging transactions that `aquifer status` reports.", no_args_is_help=True
+)
+
+_ENDED = (
+    Column(key="topic", header="TOPIC"),
+    Column(key="partition", header="PARTITION", justify="right"),
+)
+
+ProducerId = Annotated[
+    int, typer.Argument(metavar="PRODUCER_ID", min=0, max=2**63 - 1, help="As in the finding.")
+]
+OnlyTopic = Annotated[str, typer.Option("--topic", help="Only in this topic.", show_default=False)]
+OnlyPartition = Annotated[
+    int | None,
+    typer.Option("--partition", min=0, max=MAX_INT32, help="Only in this partition of it."),
+]
+
+
+@command(app, "abort")
+async def abort(
+    session: Session,
+    producer_id: ProducerId,
+    topic: OnlyTopic = "",
+    partition: OnlyPartition = None,
+) -> Report:
+    """Hide the records of a producer's hanging transaction, in every partition where it hangs. It cannot be undone."""
+    return await _end(
+        session,
+        EndHangingTransactionsRequest(producer_id=producer_id, topic=topic, partition=partition),
+    )
+
+
+@command(app, "commit")
+async def commit(
+    session: Session,
+    producer_id: ProducerId,
+    topic: OnlyTopic = "",
+    partition: OnlyPartition = None,
+) -> Report:
+    """Reveal the records of a producer's hanging transaction, if its other partitions show it as committed. It cannot be undone."""
+    return await _end(
+        session,
+        EndHangingTransactionsRequest(
+            producer_id=producer_id, topic=topic, partition=partition, commit=True
+        ),
+    )
+
+
+async def _end(session: Session, request: EndHangingTransactionsRequest) -> Report:
+    if request.HasField("partition") and not request.topic:
+        raise typer.BadParameter("--partition needs --topic")
+    brokers = (await read_snapshot(session.peer(Role.METADATA))).brokers
+    addresses = [
+        each.broker_log_address for each in brokers if each.alive and each.broker_log_address
+    ]
+    if not addresses:
+        raise PreconditionError(
+            "no broker node with remote storage is running; for Apache Kafka and other brokers, use kafka-transactions.sh abort",
+            reason=ErrorReason.NOT_READY,
+        )
+    rows: list[Document] = []
+    errors = []
+    for peer in map(session.broker, addresses):
+        try:
+            response = await peer.ask(
+                BrokerLogServiceStub(peer.channel).EndHangingTransactions, request, once=True
+            )
+        except AquiferError as error:
+            errors.append(f"{error.message}; repeat the command")
+        else:
+            rows += [
+                {"topic": each.topic, "partition": each.partition} for each in response.partitions
+            ]
+    if not (rows or errors):
+        errors.append(
+            f"no such transaction of producer {request.producer_id} hangs; see `aquifer status`"
+        )
+    return Report(
+        document={
+            "producer_id": request.producer_id,
+            "committed": request.commit,
+            "partitions": rows,
+        },
+        body=table("Committed" if request.commit else "Aborted", _ENDED, rows)
+        if rows
+        else stacked(),
+        exit_code=int(bool(errors)),
+        errors=errors,
+    )

@@ -1,0 +1,97 @@
+"""The audit of offsets: a manager's, or one of the database alone for commands that run without brokers."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aquifer.manager.v1.audit_report_service_pb2 import GetAuditReportRequest
+from aquifer.manager.v1.audit_report_service_pb2_grpc import AuditReportServiceStub
+from aquifer.metadata.v1.audit_service_pb2 import ListStoredOffsetsRequest
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.audit import audit_offsets, ranges_text
+from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_first
+from aquifer_rpc.audit_evidence import evidence_from_pb, gaps_by_partition
+from aquifer_rpc.convert import tip_from_pb
+from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
+
+from aquifer_admin.cluster import read_snapshot
+from aquifer_admin.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.health.processes import failed_check
+
+_LISTING_S: Final = 300.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Audit:
+    """See `GetAuditReportResponse`. `partitions` and `age_ms` are None if there was no audit."""
+
+    findings: Sequence[Finding] = ()
+    gaps: Sequence[Gap] = ()
+    partitions: int | None = None
+    age_ms: int | None = None
+
+
+async def read_audit(session: Session, topic: str = "") -> Audit:
+    """Asks a manager. A failure is a finding."""
+    peer = session.peer(Role.MANAGER)
+    try:
+        report = await peer.ask(
+            AuditReportServiceStub(peer.channel).GetAuditReport, GetAuditReportRequest(topic=topic)
+        )
+    except AquiferError as error:
+        if is_unsupported(error):
+            remedy = "upgrade the manager, and let it use the metadata and storage services"
+            return Audit(
+                findings=[
+                    FindingCode.CHECK_SKIPPED.found(
+                        "manager", "audit: offsets are not checked", remedy
+                    )
+                ]
+            )
+        return Audit(findings=[failed_check("audit", Role.MANAGER, error)])
+    return Audit(
+        findings=list(map(finding_from_pb, report.findings)),
+        gaps=list(map(gap_from_pb, report.gaps)),
+        partitions=report.partitions,
+        age_ms=report.age_ms,
+    )
+
+
+async def audit_database(peer: Peer, topic: str = "") -> list[Finding]:
+    """Errors for coordinated partitions. For the others it warns, because their brokers may have the records."""
+    gaps, found = gaps_by_partition(await read_snapshot(peer)), list[Finding]()
+    method, request = (
+        AuditServiceStub(peer.channel).ListStoredOffsets,
+        ListStoredOffsetsRequest(topic=topic),
+    )
+    try:
+        stored = [
+            each
+            async for page in peer.read(method, request, timeout_s=_LISTING_S)
+            for each in page.partitions
+        ]
+    except AquiferError as error:
+        if not is_unsupported(error):
+            raise
+        return [
+            FindingCode.CHECK_SKIPPED.found(
+                "metadata", "audit: offsets are not checked", "upgrade the metadata service"
+            )
+        ]
+    for each in stored:
+        where = tip_from_pb(each.topic_id_partition)
+        result = audit_offsets(
+            evidence_from_pb(each, None, gaps.get((str(where.topic_id), where.partition), ()))
+        )
+        if each.HasField("released_offset"):
+            found += result.findings(where)
+        elif result.lost:
+            finding = FindingCode.OFFSETS_MISSING.found_in(
+                where,
+                f"offsets {ranges_text(result.lost)} of {where.topic}-{where.partition} are in no remote segment",
+                "unless they have expired or a broker still has them, restore their objects and repeat",
+            )
+            found.append(replace(finding, severity=Severity.WARNING))
+    return errors_first(found)

@@ -1,0 +1,74 @@
+"""Whether the database can be trusted, and what a recovery still needs."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer.metadata.v1 import database_service_pb2 as pb
+from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
+from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
+from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding, FindingCode
+
+from aquifer_admin.cluster import in_parallel
+from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.moves.views import counted
+from aquifer_admin.recovery.cluster_restore import describe_recovery
+from aquifer_admin.recovery.expiration import is_paused
+
+
+async def database_findings(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot
+) -> list[Finding]:
+    """Those of all replicas of the metadata service.
+
+    Raises:
+        AquiferError: None responds.
+    """
+    recovery = await describe_recovery(session.peer(Role.METADATA))
+    described = await in_parallel(map(_describe, session.replicas(Role.METADATA)))
+    outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
+    found = [outdated(f"database: {each.error}", "") for each in described if each.error]
+    if recovery is not None and recovery.outdated and not found:  # an older metadata service
+        found.append(
+            outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
+        )
+    awaited = [] if recovery is None else list(recovery.awaited_brokers)
+    incomplete = partial(FindingCode.RECOVERY_INCOMPLETE.found, "recovery")
+    if AWAITED_JOURNAL in awaited:
+        found.append(incomplete(f"recovery: {JOURNAL_PENDING}", ""))
+    # Without topics this may be an Apache Kafka cluster, whose brokers never report.
+    elif awaited and snapshot.topics:
+        found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
+    found += [
+        FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
+        for each in described
+        for warning in each.warnings
+    ]
+    return [*found, *_of_topics(snapshot)]
+
+
+def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
+    if count := sum(map(is_paused, snapshot.topics)):
+        yield FindingCode.EXPIRATION_PAUSED.found(
+            "topics",
+            f"retention of {counted(count, 'topic')} is paused after a recovery",
+            "review it with `aquifer metadata confirm`, then add `--apply`",
+        )
+    for name in (each.name for each in snapshot.topics if each.name in INTERNAL_TOPICS):
+        yield FindingCode.TOPIC_OBSOLETE.found(
+            name,
+            f"an earlier release created the topic {name}. It is always empty, so tools that read it see nothing and get no error.",
+            f"Run `aquifer topics delete {name}`.",
+        )
+
+
+async def _describe(peer: Peer) -> pb.DescribeDatabaseResponse:
+    method = DatabaseServiceStub(peer.channel).DescribeDatabase
+    try:
+        return await peer.ask(method, pb.DescribeDatabaseRequest())
+    except AquiferError:
+        return (
+            pb.DescribeDatabaseResponse()
+        )  # an older service, or an outage that has its own finding

@@ -1,0 +1,54 @@
+"""Findings that the tests on a cluster do not provoke."""
+
+from aquifer_admin.health.output import finding_documents
+from aquifer_admin.health.replicas import move_findings, replica_findings
+from aquifer_admin.health.tiering import tiering_findings, wal_findings
+from aquifer_admin.moves.progress import MoveInProgress
+from aquifer_core.health.findings import errors_first
+
+ROW = {"topic": "t", "partition": 3}
+
+
+def test_errors_come_first_and_every_finding_has_a_remedy_and_its_partitions():
+    troubled = ROW | {
+        "last_error_reason": "X",
+        "last_error": "the store is down",
+        "paused": True,
+        "copy_lag_ms": 7_200_000,
+    }
+    move = MoveInProgress(
+        **ROW,
+        original_replicas=[1],
+        target_replicas=[2],
+        waiting_for=[2],
+        remaining_bytes=None,
+        blocked_by="broker 2 is down",
+    )
+    offline = ROW | {"state": "offline", "waiting_for": [2]}
+
+    found = errors_first(
+        [*tiering_findings([troubled]), *move_findings([move]), *replica_findings([offline])]
+    )
+
+    assert [(each.code, each.is_error) for each in found] == [
+        ("partition_offline", True),
+        ("tiering_failing", False),
+        ("tiering_paused", False),
+        ("tiering_overdue", False),
+        ("move_blocked", False),
+    ]
+    assert all(each["remedy"] and each["partitions"] == [ROW] for each in finding_documents(found))
+
+
+def test_wal_files_need_attention_only_when_overdue_or_stuck():
+    def count(reason, age_ms):
+        return len(
+            list(
+                wal_findings(
+                    [ROW | {"reason": reason, "oldest_age_ms": age_ms, "waiting_for": "a leader"}]
+                )
+            )
+        )
+
+    assert count("not_released", 60_000) == 0
+    assert count("not_released", 7_200_000) == count("no_leader", 0) == 1
