@@ -100,13 +100,16 @@ class RemoteStorageManagerContract:
         found = await joined(rsm.fetch_log_segment(metadata, 10, len(segment.log) + 10))
         assert found == segment.log[10:]
 
-    async def test_a_start_position_past_the_end_is_refused(
+    async def test_a_read_at_the_end_is_empty_and_one_past_it_is_refused(
         self, rsm: RemoteStorageManager
     ) -> None:
         segment = builders.segment()
         metadata = await copied(rsm, segment)
+        size = len(segment.log)
+        for end in (None, size, size + 10):
+            assert await joined(rsm.fetch_log_segment(metadata, size, end)) == b""
         with pytest.raises(PositionOutOfRangeError) as raised:
-            await joined(rsm.fetch_log_segment(metadata, len(segment.log)))
+            await joined(rsm.fetch_log_segment(metadata, size + 1))
         assert raised.value.metadata["sizeBytes"] == str(len(segment.log))
 
     async def test_invalid_position_range_is_rejected(self, rsm: RemoteStorageManager) -> None:
@@ -332,13 +335,24 @@ class RemoteStorageManagerContract:
             await copied(rsm, segment)
         await self._assert_empty(rsm)
 
-    async def test_an_empty_log_can_be_copied(self, rsm: RemoteStorageManager) -> None:
+    async def test_an_empty_segment_reads_back(self, rsm: RemoteStorageManager) -> None:
+        """Compaction leaves such segments, and Kafka needs an empty stream to go on to the next."""
         segment = builders.segment(b"")
         metadata = await copied(rsm, segment)
         assert await joined(rsm.fetch_records(metadata, metadata.start_offset, 1)) == b""
+        for end in (None, 0, 100):
+            assert await joined(rsm.fetch_log_segment(metadata, 0, end)) == b""
         with pytest.raises(PositionOutOfRangeError):
-            await joined(rsm.fetch_log_segment(metadata, 0))
+            await joined(rsm.fetch_log_segment(metadata, 1))
+        for index_type in (IndexType.OFFSET, IndexType.TIMESTAMP):
+            assert await rsm.fetch_index(metadata, index_type) == b""
+        *_, last = [step async for step in rsm.verify_segment(metadata)]
+        assert last.done
+        assert not last.findings
+        assert [each.original_bytes async for each in rsm.list_stored_segments("")] == [0]
         await rsm.delete_log_segment_data(metadata)
+        with pytest.raises(RemoteResourceNotFoundError):
+            await joined(rsm.fetch_log_segment(metadata, 0))
 
     async def test_description_matches_the_copy(self, rsm: RemoteStorageManager) -> None:
         segment = builders.segment()

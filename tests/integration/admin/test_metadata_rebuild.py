@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, replace, replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -205,3 +205,16 @@ async def test_next_rebuild_completes_interrupted_one(suite: Suite) -> None:
         done = await admin.json("metadata", "rebuild", "--apply")
         assert (done["add"], done["finish"]) == (0, 1)
         assert await rows_of(metadata) == [before]
+
+
+async def test_an_empty_segment_is_restored_and_the_commands_accept_it(suite: Suite) -> None:
+    empty = builders.segment(b"", partition=PARTITIONS[0])
+    await suite.storage.copy_log_segment_data(replace(empty.metadata, end_offset=959), empty.data)
+    async with suite.metadata() as (metadata, admin):
+        await admin.json("metadata", "rebuild", "--segments-only", "--apply")
+        (row,) = await rows_of(metadata)
+        assert (row.start_offset, row.end_offset, row.segment_size_bytes) == (100, 959, 0)
+        assert await joined(suite.storage.fetch_log_segment(row, 0)) == b""
+        for verb in ("describe", "verify", "warm"):
+            outcome = await admin.run("segments", verb, "--", str(row.segment_id.id))
+            assert outcome.code == 0, outcome

@@ -90,7 +90,8 @@ class RemoteStorageManager(ABC):
         """The original file's bytes from `start_position` to `end_position` (inclusive; None: to the end), in order.
 
         Lazy: little is read ahead of the consumer, and closing the iterator stops the transfer. An
-        end past the file's end is clamped.
+        end past the file's end is clamped. A start at the exact end yields nothing, which is how Kafka
+        gets past a segment that compaction emptied.
 
         Raises:
             InvalidRequestError: the range is invalid (reason INVALID_OFFSET_RANGE).

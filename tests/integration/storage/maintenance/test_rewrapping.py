@@ -123,3 +123,17 @@ async def test_two_processes_rewrap_at_once(
     assert any(task.result().is_rewrapped for task in tasks)
     assert {task.result().key_id for task in tasks} == {"b"}
     assert await joined(opened().fetch_log_segment(metadata, 0)) == SEGMENT.log
+
+
+async def test_an_empty_segment_is_rewrapped_warmed_and_read(
+    opened: Callable[[], RemoteStorage], ring: KeyRingFiles
+) -> None:
+    metadata = await copied(opened(), builders.segment(b""))
+    ring.put("b")
+    ring.activate("b")
+    await opened().rewrap_segment(metadata)
+    ring.remove("a", active="b")
+    storage = opened()
+    steps = [step async for step in storage.warm_segment(metadata)]
+    assert [(step.done, step.total_bytes) for step in steps] == [(True, 0)]
+    assert await joined(storage.fetch_log_segment(metadata, 0)) == b""

@@ -140,7 +140,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
                 reason=ErrorReason.INVALID_OFFSET_RANGE,
             )
         log = self._intact(metadata).log
-        if start_position >= len(log):
+        if start_position > len(log):
             raise PositionOutOfRangeError(
                 f"position {start_position} is past the end, {len(log)}",
                 metadata={"position": str(start_position), "sizeBytes": str(len(log))},

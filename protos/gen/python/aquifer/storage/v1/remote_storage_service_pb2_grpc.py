@@ -143,6 +143,7 @@ class RemoteStorageServiceServicer:
 
     def FetchLogSegment(self, request, context):
         """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
+        A read that starts at the exact end, such as position 0 of an empty segment, is an empty stream.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.

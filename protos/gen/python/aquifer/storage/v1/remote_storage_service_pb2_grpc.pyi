@@ -60,6 +60,7 @@ class RemoteStorageServiceStub:
     """
     FetchLogSegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchLogSegmentRequest, _remote_storage_service_pb2.FetchLogSegmentResponse]
     """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
+    A read that starts at the exact end, such as position 0 of an empty segment, is an empty stream.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -181,6 +182,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     """
     FetchLogSegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.FetchLogSegmentRequest, _remote_storage_service_pb2.FetchLogSegmentResponse]  # type: ignore[assignment]
     """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
+    A read that starts at the exact end, such as position 0 of an empty segment, is an empty stream.
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
@@ -311,6 +313,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.FetchLogSegmentResponse], _abc.AsyncIterator[_remote_storage_service_pb2.FetchLogSegmentResponse]]:
         """Reads the original `.log` bytes of a range of positions. Lazy: little is read ahead of the consumer, cancelling stops it.
+        A read that starts at the exact end, such as position 0 of an empty segment, is an empty stream.
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.

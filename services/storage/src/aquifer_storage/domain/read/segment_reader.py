@@ -58,7 +58,9 @@ class SegmentReader:
             )
         segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
-        if start_position >= size_bytes:
+        if start_position == size_bytes:
+            return
+        if start_position > size_bytes:
             raise PositionOutOfRangeError(
                 f"position {start_position} is past the end of segment {metadata.segment_id.id}, "
                 f"which has {size_bytes} bytes",

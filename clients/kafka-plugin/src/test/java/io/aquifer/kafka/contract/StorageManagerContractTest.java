@@ -81,6 +81,25 @@ class StorageManagerContractTest {
     }
 
     @Test
+    void aReadAtTheEndIsEmpty() throws Exception {
+        BuiltSegment segment = copied(10);
+        try (InputStream stream = manager.fetchLogSegment(segment.metadata(), segment.log().length)) {
+            assertEquals(-1, stream.read());
+        }
+    }
+
+    @Test
+    void anEmptySegmentIsReadBack() throws Exception {
+        var metadata = copied(0).metadata();
+        try (InputStream log = manager.fetchLogSegment(metadata, 0);
+                InputStream range = manager.fetchLogSegment(metadata, 0, 100);
+                InputStream offsets = manager.fetchIndex(metadata, IndexType.OFFSET);
+                InputStream times = manager.fetchIndex(metadata, IndexType.TIMESTAMP)) {
+            assertArrayEquals(new int[] {-1, -1, -1, -1}, new int[] {log.read(), range.read(), offsets.read(), times.read()});
+        }
+    }
+
+    @Test
     void aStreamMayBeClosedEarly() throws Exception {
         BuiltSegment segment = copied(3000);
         for (int round = 0; round < 20; round++) {

@@ -56,7 +56,7 @@ public record BuiltSegment(RemoteLogSegmentMetadata metadata, LogSegmentData dat
                 Files.write(folder.resolve("00.snapshot"), emptySnapshot()),
                 ByteBuffer.wrap("0\n1\n0 0\n".getBytes(StandardCharsets.UTF_8)));
         RemoteLogSegmentMetadata metadata = new RemoteLogSegmentMetadata(
-                new RemoteLogSegmentId(partition(), Uuid.randomUuid()), 0, batches - 1, FIRST_TIMESTAMP_MS + batches - 1, 1,
+                new RemoteLogSegmentId(partition(), Uuid.randomUuid()), 0, Math.max(0, batches - 1), FIRST_TIMESTAMP_MS + batches - 1, 1,
                 FIRST_TIMESTAMP_MS, logBytes.length, Optional.empty(), RemoteLogSegmentState.COPY_SEGMENT_STARTED, Map.of(0, 0L));
         return new BuiltSegment(metadata, data, logBytes, offsetBytes);
     }
