@@ -188,6 +188,21 @@ async def test_deleted_partitions_leave_the_history_too(
     assert await listed(rlmm, tip) == []
 
 
+async def test_the_highest_deleted_offset_counts_only_finished_copies(rlmm: Rlmm) -> None:
+    tip = builders.topic_id_partition()
+    expired, kept, failed = (builders.remote_segment(tip, at, at + 9) for at in (0, 10, 20))
+    [epoch] = expired.segment_leader_epochs
+    await brought_to(rlmm, expired)
+    await brought_to(rlmm, kept)
+    await rlmm.add_remote_log_segment_metadata(failed)
+    await move(rlmm, failed, DELETING, DELETED)
+    assert await rlmm.past.highest_deleted_offset(tip, epoch) is None
+    for state in (DELETING, DELETED):
+        await move(rlmm, expired, state)
+        assert await rlmm.past.highest_deleted_offset(tip, epoch) == 9
+    assert await rlmm.past.highest_deleted_offset(tip, epoch + 1) is None
+
+
 async def test_past_listings_come_through_grpc(rlmm: Rlmm, clock: ManualClock) -> None:
     tip = builders.topic_id_partition()
     segments = [

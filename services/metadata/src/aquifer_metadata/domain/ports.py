@@ -288,6 +288,10 @@ class ClusterWatch(Protocol):
 class RemoteLogHistory(Protocol):
     """Past states of partitions' remote segments."""
 
+    async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
+        """The highest end offset of the epoch's finished segments whose deletion is in the history."""
+        ...
+
     def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:

@@ -27,6 +27,17 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
         super().__init__(manager, ownership)
         self._history = history
 
+    async def GetHighestOffsetForEpoch(
+        self, request: pb.GetHighestOffsetForEpochRequest, context: Context
+    ) -> pb.GetHighestOffsetForEpochResponse:
+        response = await super().GetHighestOffsetForEpoch(request, context)
+        if request.with_deleted_offset:
+            tip = convert.tip_from_pb(request.topic_id_partition)
+            deleted = await self._history.highest_deleted_offset(tip, request.leader_epoch)
+            if deleted is not None:
+                response.deleted_offset = deleted
+        return response
+
     async def ListRemoteLogSegmentsAt(
         self, request: pb.ListRemoteLogSegmentsAtRequest, context: Context
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsAtResponse]:

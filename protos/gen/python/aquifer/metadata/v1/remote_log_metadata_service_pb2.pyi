@@ -221,8 +221,11 @@ class GetHighestOffsetForEpochRequest(_message.Message):
 
     TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    WITH_DELETED_OFFSET_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """Leader epoch."""
+    with_deleted_offset: _builtins.bool
+    """Also look up `deleted_offset`, which searches the partition's history."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -232,10 +235,11 @@ class GetHighestOffsetForEpochRequest(_message.Message):
         *,
         topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
         leader_epoch: _builtins.int = ...,
+        with_deleted_offset: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "topic_id_partition", b"topic_id_partition", "with_deleted_offset", b"with_deleted_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -248,19 +252,30 @@ class GetHighestOffsetForEpochResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     OFFSET_FIELD_NUMBER: _builtins.int
+    DELETED_OFFSET_FIELD_NUMBER: _builtins.int
     offset: _builtins.int
     """Absent: nothing finished in this epoch yet."""
+    deleted_offset: _builtins.int
+    """Highest end offset of the epoch's finished segments whose deletion has started. It tells expired offsets from ones that
+    were never recorded. Absent: none within the history period, or not requested.
+    """
     def __init__(
         self,
         *,
         offset: _builtins.int | None = ...,
+        deleted_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deleted_offset", b"_deleted_offset", "_offset", b"_offset", "deleted_offset", b"deleted_offset", "offset", b"offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_offset", b"_offset", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deleted_offset", b"_deleted_offset", "_offset", b"_offset", "deleted_offset", b"deleted_offset", "offset", b"offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__deleted_offset: _TypeAlias = _typing.Literal["deleted_offset"]  # noqa: Y015
+    _WhichOneofArgType__deleted_offset: _TypeAlias = _typing.Literal["_deleted_offset", b"_deleted_offset"]  # noqa: Y015
     _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
     _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deleted_offset) -> _WhichOneofReturnType__deleted_offset | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
 
 Global___GetHighestOffsetForEpochResponse: _TypeAlias = GetHighestOffsetForEpochResponse  # noqa: Y015

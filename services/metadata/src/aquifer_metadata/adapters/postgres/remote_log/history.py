@@ -1,4 +1,4 @@
-"""Reconstructs a partition's segments at a past time."""
+"""Reconstructs a partition's segments at a past time, and finds how far they were deleted."""
 
 from collections.abc import AsyncIterator
 from typing import Any, Final
@@ -18,6 +18,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_from_row,
 )
 
+_FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _GONE: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
 _HISTORY_FROM: Final = text("""
@@ -40,12 +41,32 @@ known AS (
 SELECT * FROM known WHERE segment IS NOT NULL ORDER BY (segment ->> 'start_offset')::bigint, segment_id
 """)
 
+_HIGHEST_DELETED: Final = text(f"""
+WITH deleted AS MATERIALIZED (
+  SELECT coalesce(to_jsonb(s) - 'custom_metadata', (
+    SELECT g.gone_segment FROM remote_log_segment_event g
+    WHERE g.segment_id = e.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
+  FROM remote_log_segment_event e LEFT JOIN remote_log_segment s ON s.segment_id = e.segment_id
+  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.from_state = {_FINISHED} AND e.to_state > {_FINISHED})
+SELECT max((segment ->> 'end_offset')::bigint) FROM deleted
+WHERE segment -> 'leader_epochs' @> to_jsonb(CAST(:leader_epoch AS integer))
+""")
+
 
 class RemoteLogHistoryReader:
-    """Reads the history for inspection; not on the data path."""
+    """Searches the history; too slow for the data path."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
+
+    async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
+        values = partition_key(tip).values | {"leader_epoch": leader_epoch}
+
+        async def work(connection: AsyncConnection) -> int | None:
+            found: int | None = await connection.scalar(_HIGHEST_DELETED, values)
+            return found
+
+        return await self._database.read(work)
 
     async def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
