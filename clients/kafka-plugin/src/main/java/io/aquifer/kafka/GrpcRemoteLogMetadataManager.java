@@ -28,8 +28,8 @@ import org.slf4j.LoggerFactory;
  *
  * <p>Thread-safe. Queries are served from memory, which a watch on each assigned partition keeps current, and continue
  * during an outage. They throw {@link RemoteStorageException}, its not-found subclass, or Kafka's retriable {@code
- * ReplicaNotAvailableException} while a partition is loading. A write's future completes when this broker's queries
- * reflect it.
+ * ReplicaNotAvailableException} while a partition is loading, and where a query or its iterator reaches tiered offsets
+ * that the service does not know. A write's future completes when this broker's queries reflect it.
  */
 public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteLogMetadataManager.class);
@@ -110,7 +110,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     @Override
     public Iterator<RemoteLogSegmentMetadata> listRemoteLogSegments(TopicIdPartition partition, int leaderEpoch)
             throws RemoteStorageException {
-        return client().list(partition, leaderEpoch).iterator();
+        return client().list(partition, leaderEpoch);
     }
 
     /** Starts watching any new partitions, without blocking. */
@@ -136,7 +136,11 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     /** Sum of the sizes of the listed segments of a leader epoch. */
     @Override
     public long remoteLogSize(TopicIdPartition partition, int leaderEpoch) throws RemoteStorageException {
-        return client().list(partition, leaderEpoch).stream().mapToLong(RemoteLogSegmentMetadata::segmentSizeInBytes).sum();
+        long sizeBytes = 0;
+        for (Iterator<RemoteLogSegmentMetadata> each = client().list(partition, leaderEpoch); each.hasNext();) {
+            sizeBytes += each.next().segmentSizeInBytes();
+        }
+        return sizeBytes;
     }
 
     /** The first finished segment at or after the offset, in the epoch's unbroken chain, that may have a transaction index. */

@@ -15,10 +15,11 @@ import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
 import java.util.Iterator;
-import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -34,9 +35,9 @@ import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundExceptio
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
 /**
- * The metadata service with local views of the partitions of this broker. Queries are answered from the views; the one
- * exception is the highest offset of an epoch, which the service is asked for once, because it counts deleted segments
- * too. Thread-safe.
+ * The metadata service with local views of the partitions of this broker. Queries are answered from the views, through a
+ * {@link GapGuard}. The service is asked only about deleted segments: once for the highest offset of an epoch, and when
+ * a view lacks offsets of the replica. Thread-safe.
  */
 public final class MetadataClient implements AutoCloseable {
     private final Endpoints endpoints;
@@ -45,6 +46,8 @@ public final class MetadataClient implements AutoCloseable {
     private final ScheduledExecutorService scheduler;
     private final PartitionViews views;
     private final MetadataWrites writes;
+    private final LogDirs logDirs;
+    private final Map<TopicIdPartition, GapGuard> guards = new ConcurrentHashMap<>();
     private final long readyWaitNanos;
 
     /** A client that starts connecting, so that the first partitions are loaded before their first reads. */
@@ -56,10 +59,13 @@ public final class MetadataClient implements AutoCloseable {
         ExecutorService writers = Executors.newFixedThreadPool(settings.number(Property.WRITES_AT_ONCE), named("aquifer-metadata-write"));
         views = new PartitionViews(endpoints, scheduler, settings);
         writes = new MetadataWrites(caller, views, writers, telemetry, settings);
+        logDirs = new LogDirs(settings.logDir());
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
         endpoints.showIn(telemetry);
         telemetry.gauge("Partitions", "metadata.partitions", views::count);
         telemetry.gauge("PartitionsReady", "metadata.partitions.ready", views::readyCount);
+        telemetry.gauge("PartitionsIncomplete", "metadata.partitions.incomplete",
+                () -> guards.values().stream().filter(GapGuard::hasGaps).count());
         telemetry.gauge("Segments", "metadata.segments", views::segmentCount);
         endpoints.all().forEach(Endpoint::connect);
     }
@@ -67,10 +73,15 @@ public final class MetadataClient implements AutoCloseable {
     /** Begins to watch partitions; returns at once. */
     public void assign(Set<TopicIdPartition> partitions) {
         views.assign(partitions);
+        // New guards, because a replica's log may have been replaced while it was a follower.
+        for (TopicIdPartition partition : partitions) {
+            views.view(partition).ifPresent(view -> guards.put(partition, newGuard(partition, view)));
+        }
     }
 
     /** Stops watching partitions, without blocking. */
     public void stop(Set<TopicIdPartition> partitions) {
+        partitions.forEach(guards::remove);
         views.stop(partitions);
     }
 
@@ -96,36 +107,39 @@ public final class MetadataClient implements AutoCloseable {
 
     /** The finished segment that holds the offset in the epoch. */
     public Optional<RemoteLogSegmentMetadata> find(TopicIdPartition partition, int epoch, long offset) throws RemoteStorageException {
-        return loaded(partition, true).find(epoch, offset);
+        return guarded(partition, true).find(epoch, offset);
     }
 
     /** The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. */
     public Optional<RemoteLogSegmentMetadata> findWithTxnIndex(TopicIdPartition partition, int epoch, long offset)
             throws RemoteStorageException {
-        PartitionView view = loaded(partition);
-        Optional<RemoteLogSegmentMetadata> found = view.find(epoch, offset);
+        GapGuard guard = guarded(partition, false);
+        Optional<RemoteLogSegmentMetadata> found = guard.find(epoch, offset);
         while (found.isPresent() && Segments.isTxnIndexEmpty(found.get())) {
-            found = view.find(epoch, found.get().endOffset() + 1);
+            found = guard.find(epoch, found.get().endOffset() + 1);
         }
         return found;
     }
 
-    /** Highest offset ever finished in the epoch. */
+    /** Highest offset ever finished in the epoch. It needs no guard: too low a value makes Kafka keep and copy more. */
     public Optional<Long> highestOffset(TopicIdPartition partition, int epoch) throws RemoteStorageException {
-        PartitionView view = loaded(partition);
+        PartitionView view = loaded(partition, false);
         Optional<Long> known = view.highest(epoch);
-        long highest = known.isPresent() ? known.get() : view.rememberHighest(epoch, askHighest(partition, epoch));
-        return highest < 0 ? Optional.empty() : Optional.of(highest);
+        if (known.isEmpty()) {
+            GetHighestOffsetForEpochResponse answer = askHighest(partition, epoch, false);
+            known = Optional.of(view.rememberHighest(epoch, answer.hasOffset() ? answer.getOffset() : -1));
+        }
+        return known.filter(highest -> highest >= 0);
     }
 
     /** Every segment that is not deleted, by start offset. */
     public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition) throws RemoteStorageException {
-        return loaded(partition).list().iterator();
+        return guarded(partition, false).list();
     }
 
     /** The segments of an epoch, by start offset. */
-    public List<RemoteLogSegmentMetadata> list(TopicIdPartition partition, int epoch) throws RemoteStorageException {
-        return loaded(partition).list(epoch);
+    public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition, int epoch) throws RemoteStorageException {
+        return guarded(partition, false).list(epoch);
     }
 
     @Override
@@ -136,22 +150,30 @@ public final class MetadataClient implements AutoCloseable {
         endpoints.close();
     }
 
-    private long askHighest(TopicIdPartition partition, int epoch) throws RemoteStorageException {
+    private GetHighestOffsetForEpochResponse askHighest(TopicIdPartition partition, int epoch, boolean withDeleted)
+            throws RemoteStorageException {
         GetHighestOffsetForEpochRequest request = GetHighestOffsetForEpochRequest.newBuilder()
-                .setTopicIdPartition(Segments.toProto(partition)).setLeaderEpoch(epoch).build();
+                .setTopicIdPartition(Segments.toProto(partition)).setLeaderEpoch(epoch).setWithDeletedOffset(withDeleted).build();
         try (Operation operation = telemetry.begin("highestOffset", partition.toString())) {
             try {
-                GetHighestOffsetForEpochResponse answer = caller.unary(
-                        operation, null, RemoteLogMetadataServiceGrpc.getGetHighestOffsetForEpochMethod(), request);
-                return answer.hasOffset() ? answer.getOffset() : -1;
+                return caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getGetHighestOffsetForEpochMethod(), request);
             } catch (RpcException error) {
                 throw operation.failed(StorageErrors.of("reading the highest offset of " + partition, error));
             }
         }
     }
 
-    private PartitionView loaded(TopicIdPartition partition) throws RemoteStorageException {
-        return loaded(partition, false);
+    private GapGuard newGuard(TopicIdPartition partition, PartitionView view) {
+        return new GapGuard(partition, view, logDirs, epoch -> {
+            GetHighestOffsetForEpochResponse answer = askHighest(partition, epoch, true);
+            return answer.hasDeletedOffset() ? answer.getDeletedOffset() : -1;
+        });
+    }
+
+    private GapGuard guarded(TopicIdPartition partition, boolean isForRead) throws RemoteStorageException {
+        PartitionView view = loaded(partition, isForRead);
+        GapGuard guard = guards.get(partition);
+        return guard != null ? guard : newGuard(partition, view);
     }
 
     private PartitionView loaded(TopicIdPartition partition, boolean isForRead) throws RemoteStorageException {

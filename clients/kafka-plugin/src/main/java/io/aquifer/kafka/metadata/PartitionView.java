@@ -18,11 +18,13 @@ final class PartitionView {
     private PartitionContents arriving = new PartitionContents();
     private PartitionContents shown = arriving;
     private int load;
+    private long revision;
     private boolean ready;
 
     /** Applies a segment change. */
     synchronized void apply(RemoteLogSegmentMetadata segment, long changeVersion) {
         arriving.apply(segment, changeVersion);
+        revision++;
         waits.changed(this::shows);
     }
 
@@ -40,6 +42,11 @@ final class PartitionView {
     /** Last version received; 0 for none. */
     synchronized long version() {
         return arriving.version();
+    }
+
+    /** Changes whenever the segments do; unlike the version, also across reloads. */
+    synchronized long revision() {
+        return revision;
     }
 
     /** Starts a reload from version 0. */
@@ -65,6 +72,7 @@ final class PartitionView {
         }
         shown = arriving;
         ready = true;
+        revision++;
         notifyAll();
         waits.changed(this::shows);
     }

@@ -1,0 +1,145 @@
+package io.aquifer.kafka.metadata;
+
+import io.aquifer.kafka.metadata.Gaps.Gap;
+import io.aquifer.kafka.telemetry.LogThrottle;
+import java.io.IOException;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
+import org.apache.kafka.common.TopicIdPartition;
+import org.apache.kafka.common.errors.ReplicaNotAvailableException;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Answers one partition's queries from its view, and fails with a retriable error where they reach its {@link Gaps}.
+ * Kafka takes an empty listing as a reason to move the log start for good, and an empty lookup as a reason to reset
+ * consumers. Thread-safe.
+ */
+final class GapGuard {
+    private static final Logger LOG = LoggerFactory.getLogger(GapGuard.class);
+
+    /** A comparison, with the view's revision and the highest deleted offsets by epoch that it used. */
+    private record Checked(long revision, Gaps gaps, Map<Integer, Long> deleted) {
+    }
+
+    private final TopicIdPartition partition;
+    private final PartitionView view;
+    private final LogDirs logDirs;
+    private final Gaps.Deletions deletions;
+    private final LogThrottle errors = new LogThrottle();
+    private volatile Checked checked = new Checked(-1, Gaps.NONE, Map.of());
+
+    GapGuard(TopicIdPartition partition, PartitionView view, LogDirs logDirs, Gaps.Deletions deletions) {
+        this.partition = partition;
+        this.view = view;
+        this.logDirs = logDirs;
+        this.deletions = deletions;
+    }
+
+    /** Whether the last comparison found a gap. */
+    boolean hasGaps() {
+        return checked.gaps() != Gaps.NONE;
+    }
+
+    /** The finished segment that holds the offset in the epoch. */
+    Optional<RemoteLogSegmentMetadata> find(int epoch, long offset) throws RemoteStorageException {
+        Optional<RemoteLogSegmentMetadata> found = view.find(epoch, offset);
+        if (found.isPresent()) {
+            return found;
+        }
+        refuse(gaps().at(offset));
+        // An import may have closed the gap since the first lookup.
+        return view.find(epoch, offset);
+    }
+
+    /** Every known segment, because Kafka deletes a topic's segments from this listing. It fails only instead of being empty. */
+    Iterator<RemoteLogSegmentMetadata> list() throws RemoteStorageException {
+        if (view.size() == 0) {
+            try {
+                refuse(compare().first());
+            } catch (IOException error) {
+                LOG.debug("{} has no readable replica, as during its deletion: {}", partition, error.getMessage());
+            }
+        }
+        return view.list().iterator();
+    }
+
+    /** The epoch's segments before the first gap, at which the iterator fails. Copying needs only the first, and so continues. */
+    Iterator<RemoteLogSegmentMetadata> list(int epoch) throws RemoteStorageException {
+        Optional<Gap> gap = gaps().firstUpTo(epoch);
+        List<RemoteLogSegmentMetadata> segments = view.list(epoch);
+        if (gap.isEmpty()) {
+            return segments.iterator();
+        }
+        Iterator<RemoteLogSegmentMetadata> known = segments.stream().filter(each -> each.startOffset() < gap.get().start()).iterator();
+        return new Iterator<>() {
+            @Override
+            public boolean hasNext() {
+                if (!known.hasNext()) {
+                    refuse(gap);
+                }
+                return true;
+            }
+
+            @Override
+            public RemoteLogSegmentMetadata next() {
+                hasNext();
+                return known.next();
+            }
+        };
+    }
+
+    private Gaps gaps() throws RemoteStorageException {
+        try {
+            return compare();
+        } catch (IOException error) {
+            String text = "Cannot compare the remote segments of " + partition + " with its local log (" + error.getMessage()
+                    + "); check the log directory, unless the replica is being moved or deleted";
+            if (errors.tryAcquire()) {
+                LOG.warn(text);
+            }
+            throw new ReplicaNotAvailableException(text);
+        }
+    }
+
+    /** While there are gaps the files are read every time, because DeleteRecords closes a gap without changing the view. */
+    private Gaps compare() throws IOException, RemoteStorageException {
+        Checked last = checked;
+        long revision = view.revision();
+        if (last.revision() == revision && last.gaps() == Gaps.NONE) {
+            return Gaps.NONE;
+        }
+        Map<Integer, Long> deleted = last.revision() == revision ? last.deleted() : new ConcurrentHashMap<>();
+        // The files before the view: a segment is in the view before its local copy goes.
+        Optional<LocalReplica> replica = logDirs.replica(partition.topicPartition());
+        Gaps gaps = replica.isEmpty() ? Gaps.NONE : Gaps.of(replica.get(), view.list(), epoch -> {
+            if (!deleted.containsKey(epoch)) {
+                deleted.put(epoch, deletions.highestOffset(epoch));
+            }
+            return deleted.get(epoch);
+        });
+        checked = new Checked(revision, gaps, deleted);
+        gaps.first().filter(gap -> errors.tryAcquire()).ifPresent(gap -> LOG.error(describe(gap)));
+        if (gaps == Gaps.NONE && last.gaps() != Gaps.NONE) {
+            LOG.info("The segment metadata of {} is complete again", partition);
+        }
+        return gaps;
+    }
+
+    private void refuse(Optional<Gap> gap) {
+        if (gap.isPresent()) {
+            throw new ReplicaNotAvailableException(describe(gap.get()));
+        }
+    }
+
+    private String describe(Gap gap) {
+        return "The metadata service has no segments for the tiered offsets " + gap.start() + " to " + (gap.end() - 1) + " of "
+                + partition.topicPartition() + "; run `aquifer metadata import` if Kafka's metadata topic has them,"
+                + " or else check its database and run `aquifer metadata rebuild --segments-only`";
+    }
+}
