@@ -1,6 +1,7 @@
 """A cluster with Kafka's own metadata topic moves to the metadata service, and back."""
 
 import asyncio
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -8,6 +9,10 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
+from aquifer_admin.metadata_topic.safety import read_local_starts
+from aquifer_admin.metadata_topic.topic import MetadataTopic
+from aquifer_client.topic_metadata.records import Segment
+from aquifer_rpc.convert import segment_metadata_from_pb
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from fixtures.apache_kafka.cluster import (
     KAFKA_GROUP,
@@ -23,9 +28,11 @@ from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.scrub import scrub_topic, stored_objects
 from fixtures.supervised import running
+from kio.schema.errors import ErrorCode
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
+_PAGE: Final = Path(__file__).parents[3] / "deploy" / "kafka" / "README.md"
 _COMMANDS_S: Final = 180.0
 """Time for a few runs of the command on a busy machine."""
 
@@ -60,7 +67,8 @@ class Mover:
         more = {**self._settings.properties, **(properties or {})}
         cluster = KafkaCluster(replace(self._settings, properties=more), self._folder)
         [spec] = cluster.specs()
-        with running(spec, self._folder):
+        with running(spec, self._folder) as supervisor:
+            self.log_file = supervisor.child(spec.name).log_file
             yield GuestCluster(self._host, cluster)
 
     async def move(self, verb: str, suite: KafkaSuite, *options: str) -> dict[str, Any]:
@@ -69,10 +77,37 @@ class Mover:
         answer = await self.admin.json("metadata", verb, *where, *options)
         return {key: answer[key] for key in ("add", "advance", "remove", "known", "remember")}
 
+    async def refused(self, verb: str, suite: KafkaSuite, *options: str) -> dict[str, Any]:
+        """The document of a command that exits with 1."""
+        where = ("--bootstrap-server", suite.bootstrap)
+        outcome = await self.admin.run("metadata", verb, *where, *options, "--apply", "--json")
+        assert outcome.code == 1, outcome
+        return outcome.document
 
-async def topic_on(suite: KafkaSuite, name: str) -> KafkaTopic:
+    async def follow(self, verb: str, topic: KafkaTopic, *steps: int) -> None:
+        """Run the commands of these steps of the documented procedure."""
+        section = _PAGE.read_text().partition("## Migrate segment metadata")[2]
+        for step in steps:
+            text = re.split(r"\n\d\. ", section)[step]
+            [line] = re.findall(r"```sh\s+(.*)", text)
+            program, *words = line.replace("HOST:9092", topic.suite.bootstrap).split()
+            if program == "aquifer":
+                await self.admin.json(*(verb if each == "import" else each for each in words))
+            else:
+                await topic.alter(**dict(each.split("=") for each in words[-1].split(",")))
+                await self._until_applied(topic, words[-1].split(",")[0])
+
+    @staticmethod
+    async def _until_applied(topic: KafkaTopic, setting: str) -> None:
+        """The controller answers before the broker has the change."""
+        kafka = MetadataTopic({"bootstrap.servers": topic.suite.bootstrap}, SETTLE_S)
+        expected = {topic.name: setting == "remote.log.copy.disable=false"}
+        await eventually(lambda: kafka.tiered_topics([topic.name]) == expected, timeout_s=SETTLE_S)
+
+
+async def topic_on(suite: KafkaSuite, name: str, partitions: int = 1) -> KafkaTopic:
     """The topic as the broker has it now."""
-    topic = KafkaTopic(suite, name, 1)
+    topic = KafkaTopic(suite, name, partitions)
     await topic.refresh()
     return topic
 
@@ -96,7 +131,9 @@ def test_a_cluster_moves_to_the_metadata_service_and_back(
     with mover.broker(TOPIC_BASED) as suite:
         asyncio.run(_expire_and_import(mover, suite))
         acked = asyncio.run(_tier_and_import(mover, suite, name))
+        late = asyncio.run(_tier_after_the_import(mover, suite))
     with mover.broker() as suite:
+        asyncio.run(_wait_for_the_import(mover, suite, late))
         acked = asyncio.run(_go_on_and_export(mover, suite, name, acked))
     with mover.broker(TOPIC_BASED) as suite:
         asyncio.run(_delete_and_import(mover, suite, name, acked))
@@ -141,7 +178,7 @@ async def _tier_and_import(mover: Mover, suite: KafkaSuite, name: str) -> list[R
     everything = {"add": 4, "advance": 0, "remove": 0, "known": 0, "remember": 0}
     assert await mover.move("import", suite, *only) == everything
     assert not await topic.segments()
-    assert await mover.move("import", suite, *only, "--apply") == everything
+    await mover.follow("import", topic, 1, 3)
     again = {**everything, "add": 0, "known": 4}
     assert await mover.move("import", suite, *only, "--apply") == again
     found = await topic.segments()
@@ -150,18 +187,79 @@ async def _tier_and_import(mover: Mover, suite: KafkaSuite, name: str) -> list[R
     return acked
 
 
+async def _tier_after_the_import(mover: Mover, suite: KafkaSuite) -> list[Record]:
+    """Against the procedure: partition 0 is imported in part, and the others not at all."""
+    topic = KafkaTopic(suite, "late", 3)
+    await topic.create_on(tiered_configs(), [[1]] * 3)
+    assert len({topic.folder(each).parent for each in range(3)}) == 2
+    acked = await topic.produce(records_of(2))
+    await topic.until_offsets(local_start=1)
+    await mover.move("import", suite, "--topic", topic.name, "--apply")
+    acked += await topic.produce(records_of(1, seed=1))
+    for partition in (1, 2):
+        await topic.produce(records_of(3), partition)
+    for partition in range(3):
+        await topic.until_offsets(partition, local_start=2)
+    return acked
+
+
+async def _wait_for_the_import(mover: Mover, suite: KafkaSuite, acked: list[Record]) -> None:
+    """Nothing is dropped and no consumer is reset, until an import or DeleteRecords closes the gap."""
+    topic = await topic_on(suite, "late", 3)
+
+    async def gaps_are_refused() -> bool:
+        for partition, offsets in enumerate(("1 to 1", "0 to 1", "0 to 1")):
+            assert await topic.fetch(1, partition) == (ErrorCode.replica_not_available, 0)
+            assert f"offsets {offsets} of late-{partition}" in mover.log_file.read_text()
+        return True
+
+    await eventually(gaps_are_refused, timeout_s=SETTLE_S, interval_s=0.2)
+    for partition in (1, 2):
+        await topic.produce(records_of(1, seed=2), partition)
+    await topic.delete_records(2, partition=2)
+    await topic.until_offsets(2, log_start=2, tiered=2)
+    imported = await mover.refused("import", suite, "--topic", topic.name)
+    assert imported["add"] == 3
+    assert ["late-2 starts at offset 2" in each["error"] for each in imported["refused"]] == [
+        True
+    ] * 2
+    await topic.until_offsets(1, log_start=0, tiered=2)
+    await assert_all_there(topic, acked)
+    assert [each.start_offset for each in await topic.segments(2)] == [2]
+    # Recorded as an unchecked import would: Kafka deletes them at once.
+    kafka = MetadataTopic({"bootstrap.servers": suite.bootstrap}, SETTLE_S)
+    refused = {each["segment_id"] for each in imported["refused"]}
+    async with suite.metadata_role() as metadata:
+        for record in kafka.read(lambda _: None):
+            if isinstance(record, Segment) and record.segment_id.id in refused:
+                await metadata.add_remote_log_segment_metadata(segment_metadata_from_pb(record))
+
+    async def they_are_deleted() -> bool:
+        return [each.start_offset for each in await topic.segments(2)] == [2]
+
+    await eventually(they_are_deleted, timeout_s=SETTLE_S)
+    await topic.delete()
+    await topic.until_gone()
+
+
 async def _go_on_and_export(
     mover: Mover, suite: KafkaSuite, name: str, acked: list[Record]
 ) -> list[Record]:
     topic = await topic_on(suite, name)
     await assert_all_there(topic, acked)
     acked = acked + await topic.produce(records_of(2, seed=1))
+    await mover.follow("import", topic, 5, 6)
+    await topic.alter(local_retention_bytes="1")
     await topic.until_offsets(local_start=6, tiered=5)
     await scrub_topic(suite, topic.tip())
     moved = {"add": 2, "advance": 0, "remove": 0, "known": 4, "remember": 0}
     assert await mover.move("export", suite, "--topic", name) == moved
-    options = ("--topic", name, "--apply", "--replication-factor", "1")
-    assert await mover.move("export", suite, *options) == moved
+    [unsafe] = (await mover.refused("export", suite))["unsafe"]
+    assert "remote.log.copy.disable=true" in unsafe["error"]
+    await mover.follow("export", topic, 1, 3)
+    where = (name, str(topic.topic_id), 0)
+    client = {"bootstrap.servers": suite.bootstrap}
+    assert await read_local_starts(client, [where], SETTLE_S) == {where: 6}
     return acked
 
 
@@ -177,7 +275,9 @@ async def _delete_and_import(
 
     await eventually(kafkas_manager_is_initialized, timeout_s=SETTLE_S, interval_s=1.0)
     await topic.produce(records_of(1, seed=2))
-    await topic.until_offsets(local_start=7, tiered=6)
+    await mover.follow("export", topic, 5, 6)
+    await topic.alter(local_retention_bytes="1")
+    await topic.until_offsets(log_start=0, local_start=7, tiered=6)
     await topic.delete()
     await eventually(
         lambda: not stored_objects(suite, topic.tip()), timeout_s=SETTLE_S, interval_s=0.1

@@ -14,8 +14,14 @@ from aquifer_admin.metadata_topic.moving import (
     STARTED,
     Action,
     fold,
+    merged,
     plan,
     segment_key,
+)
+from aquifer_admin.metadata_topic.safety import (
+    read_local_starts,
+    unsafe_to_import,
+    unsafe_to_switch,
 )
 from aquifer_admin.metadata_topic.topic import topic_id_text
 from aquifer_client.topic_metadata.codec import decode, encode
@@ -27,6 +33,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 TOPIC_ID = str(KafkaUuid(bytes(range(16))))
+ORDERS = ("orders", TOPIC_ID, 3)
 INT64 = st.integers(-(2**63), 2**63 - 1)
 OFFSET = st.integers(0, 2**63 - 1)
 INT32 = st.integers(0, 2**31 - 1)
@@ -264,3 +271,43 @@ def test_highest_segment_is_finished_before_deletion(
     there = {} if present is None else {key: segment(0, present)}
     [move] = plan({key: segment(0, wanted)}, there, {key})["orders", TOPIC_ID, 3]
     assert (move.action, move.states) == (action, states)
+
+
+@pytest.mark.parametrize(
+    ("log_starts", "refused"),
+    [({ORDERS: 19}, []), ({ORDERS: 20}, [10]), ({ORDERS: None}, [10, 20]), ({}, [])],
+)
+def test_import_refuses_finished_segments_that_kafka_may_delete(log_starts, refused):
+    segments = fold([segment(0, DELETING), segment(10, FINISHED), segment(20, FINISHED)]).segments
+    assert [segments[key].start_offset for key in unsafe_to_import(segments, log_starts)] == refused
+
+
+@pytest.mark.parametrize(
+    ("starts", "log_start", "local_start", "error"),
+    [
+        ([], 30, 30, None),
+        ([20, 10], 15, 30, None),
+        ([0, 20], 20, 25, None),
+        ([], 0, 30, "offsets 0 to 29"),
+        ([10], 0, 0, "offsets 0 to 9"),
+        ([0, 20], 0, 30, "offsets 10 to 19"),
+        ([0, 10], 0, 30, "offsets 20 to 29"),
+        ([0], 0, None, "online"),
+        ([0], None, 10, "online"),
+    ],
+)
+def test_export_needs_a_segment_for_every_tiered_offset(starts, log_start, local_start, error):
+    segments = [segment(each, FINISHED) for each in starts]
+    found = unsafe_to_switch(segments, {ORDERS: log_start}, {ORDERS: local_start})
+    assert [error in text for text in found.values()] == ([True] if error else [])
+
+
+def test_a_segment_that_either_side_has_deleted_holds_no_offsets():
+    ours, theirs = (fold([segment(0, state)]).segments for state in (FINISHED, DELETED))
+    for segments in (merged(ours, theirs), merged(theirs, ours)):
+        assert ORDERS in unsafe_to_switch(segments, {ORDERS: 0}, {ORDERS: 10})
+
+
+async def test_a_login_that_only_librdkafka_supports_does_not_fail_the_export():
+    login = {"security.protocol": "SASL_SSL", "sasl.mechanism": "OAUTHBEARER"}
+    assert await read_local_starts(login, [ORDERS], 1) is None

@@ -23,8 +23,15 @@ from aquifer_admin.metadata_topic.moving import (
     PartitionKey,
     ReplayedMetadata,
     fold,
+    merged,
     partition_key,
     plan,
+)
+from aquifer_admin.metadata_topic.safety import (
+    COPYING_IS_ON,
+    read_local_starts,
+    unsafe_to_import,
+    unsafe_to_switch,
 )
 from aquifer_admin.metadata_topic.service import (
     deleted_segments,
@@ -46,6 +53,10 @@ _PARTITION = (
 )
 _REFUSED = (
     Column(key="segment_id", header="SEGMENT ID"),
+    Column(key="error", header="ERROR", wraps=True, bad=bool),
+)
+_UNSAFE = (
+    Column(key="topic", header="TOPIC"),
     Column(key="error", header="ERROR", wraps=True, bad=bool),
 )
 
@@ -91,24 +102,36 @@ async def import_topic(
 
     Apache Kafka: known segments are kept and deleted ones are removed. The highest offset of a
     leader epoch is kept even if all its segments are deleted ("remember"), provided the topic still
-    records it. Exits with 1 if a segment is rejected; the others are still imported.
+    records it. Segments below the log start offset are refused, because Kafka would delete them.
+    Exits with 1 if a segment is refused; the others are still imported.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
     if nodes := await _node_cluster(session, kafka, kafka_property, topic, {}):
         return _move_report("import", await nodes.to_postgresql(write=write), written=write)
+    partitions = await in_thread(kafka.user_partitions)
+    # Before the topic is read, so that a segment that expires meanwhile is not refused.
+    log_starts = await in_thread(
+        kafka.log_starts, [each for each in partitions if topic in (None, each[0])]
+    )
     with progress_by_count() as progress:
         read = _of_topic(await _read(kafka, progress), topic)
         wanted = read.segments
         present = await known_segments(peer, {partition_key(each) for each in wanted.values()})
         unknown = [each for key, each in wanted.items() if key not in present]
         present |= await deleted_segments(peer, unknown)
-        existing = {each[1:] for each in await in_thread(kafka.user_partitions)}
+        unsafe = unsafe_to_import(
+            {key: each for key, each in wanted.items() if key not in present}, log_starts
+        )
+        existing = {each[1:] for each in partitions}
         gone = [each for each in peaks_of_gone(wanted, read.finished) if each.key[:2] in existing]
         peaks = await higher_peaks(peer, gone)
-        planned = plan(wanted, present, peaks)
+        planned = plan(
+            {key: each for key, each in wanted.items() if key not in unsafe}, present, peaks
+        )
         bar = progress.add_task("writing metadata", total=_count(planned))
         refused = await write_moves(peer, planned, lambda: progress.advance(bar)) if write else {}
+    refused |= {key[2]: text for key, text in unsafe.items()}
     return _report("import", _rows(planned), written=write, refused=refused)
 
 
@@ -137,6 +160,9 @@ async def export_topic(
     """Export segment metadata from PostgreSQL to `__remote_log_metadata`. Safe to repeat.
 
     Creates the topic, by default with 50 partitions. Broker nodes: also switches the whole cluster to it.
+
+    Apache Kafka: with --apply, exits with 1 if a switch to Kafka's manager could lose records, because
+    a tiered topic lacks remote.log.copy.disable=true or a tiered offset has no segment.
     """
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
@@ -151,11 +177,15 @@ async def export_topic(
         raise typer.BadParameter("--metadata-topic and --partitions apply only to broker nodes")
     if write:
         await in_thread(kafka.make, replication_factor)
+    existing = await in_thread(kafka.user_partitions, topic)
+    # Before the segments are read, so that these are final for a topic whose copying is off.
+    is_copying = await in_thread(kafka.tiered_topics, {each[0] for each in existing})
     with progress_by_count() as progress:
-        wanted = await known_segments(peer, await in_thread(kafka.user_partitions, topic))
+        wanted = await known_segments(peer, existing)
         present = _of_topic(await _read_if_made(kafka, progress), topic).segments
         gone = [each for key, each in present.items() if key not in wanted]
-        planned = plan(wanted | await deleted_segments(peer, gone), present)
+        wanted |= await deleted_segments(peer, gone)
+        planned = plan(wanted, present)
         if write:
             moves = [each for moves in planned.values() for each in moves]
             records = [record for move in moves for record in move.records()]
@@ -163,7 +193,36 @@ async def export_topic(
             await in_thread(
                 kafka.write, records, lambda number: progress.update(bar, completed=number)
             )
-    return _report("export", _rows(planned), written=write, refused={})
+    paused = [each for each in existing if is_copying.get(each[0]) is False]
+    client = _properties(kafka_property) | {"bootstrap.servers": bootstrap_server}
+    local_starts = await read_local_starts(client, paused, session.options.timeout_s)
+    log_starts = await in_thread(kafka.log_starts, paused)
+    gaps = unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
+    unsafe = [(name, COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
+    unsafe += [(where[0], text) for where, text in gaps.items()]
+    notes = []
+    if topic is not None:
+        notes.append("Only this topic was checked; export all topics before you switch a broker.")
+    if local_starts is None:
+        notes.append(
+            "These connection settings do not allow a comparison with the brokers' local logs;"
+            " check that their PartitionsIncomplete metric is 0 before you switch one."
+        )
+    return _export_report(_rows(planned), unsafe, notes, written=write)
+
+
+def _export_report(
+    rows: list[Document], unsafe: Sequence[tuple[str, str]], notes: list[str], *, written: bool
+) -> Report:
+    report = _report("export", rows, written=written, refused={})
+    found = [{"topic": topic, "error": text} for topic, text in sorted(unsafe)]
+    warning = [table("Do not switch to Kafka's manager yet", _UNSAFE, found)] if found else []
+    failed = written and bool(found)
+    return Report(
+        document={**report.document, "ok": not failed, "unsafe": found, "notes": notes},
+        body=stacked(report.body, *warning, *notes),
+        exit_code=int(failed),
+    )
 
 
 def _topic(session: Session, bootstrap: str, properties: Sequence[str] | None) -> MetadataTopic:

@@ -48,7 +48,7 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "describe_share_group_offsets": (1, 0),
     "find_coordinator": (4,),
     "list_groups": (5, 4),
-    "list_offsets": (7,),
+    "list_offsets": (8, 7),
     "metadata": (12,),
     "offset_commit": (8,),
     "offset_fetch": (8,),

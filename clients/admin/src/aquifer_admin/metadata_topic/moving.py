@@ -111,6 +111,16 @@ def plan(
     return planned
 
 
+def merged(
+    wanted: Mapping[SegmentKey, Segment], present: Mapping[SegmentKey, Segment]
+) -> list[Segment]:
+    """What the target holds after the planned writes: each segment in the later of its two states."""
+    return [
+        max(each, present.get(key, each), key=lambda segment: segment.state)
+        for key, each in {**present, **wanted}.items()
+    ]
+
+
 def _move(segment: Segment, there: Segment | None, *, is_peak: bool) -> Move:
     before = there.state if there is not None else 0
     # A deletion can start without the copy having finished.

@@ -1,7 +1,7 @@
-"""Reads, writes and creates the metadata topic of a Kafka cluster."""
+"""Reads, writes and creates the metadata topic of a Kafka cluster, and describes the topics that it covers."""
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
@@ -25,10 +25,11 @@ from confluent_kafka import (
     TopicPartition,
     Uuid,
 )
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec, ResourceType
 from confluent_kafka.cimpl import NewTopic
 
 from aquifer_admin.metadata_topic.failures import told
+from aquifer_admin.metadata_topic.moving import PartitionKey
 
 NAME: Final = "__remote_log_metadata"
 _PARTITIONS: Final = 50
@@ -135,6 +136,43 @@ class MetadataTopic:
                 for start in range(0, len(names), _DESCRIBED_AT_ONCE)
                 for each in self._described(admin, names[start : start + _DESCRIBED_AT_ONCE])
             ]
+
+    def tiered_topics(self, names: Collection[str]) -> dict[str, bool]:
+        """The tiered ones among the topics, each with whether copying is on."""
+        resources = [ConfigResource(ResourceType.TOPIC, name) for name in sorted(names)]
+        found = {}
+        with self._failures():
+            admin = AdminClient(self._properties)
+            for start in range(0, len(resources), _DESCRIBED_AT_ONCE):
+                some = resources[start : start + _DESCRIBED_AT_ONCE]
+                futures = admin.describe_configs(some, request_timeout=self._timeout_s)
+                for resource, future in futures.items():
+                    configs = future.result(self._timeout_s)
+                    on = {key for key, each in configs.items() if str(each.value).lower() == "true"}
+                    if "remote.storage.enable" in on:
+                        found[resource.name] = "remote.log.copy.disable" not in on
+        return found
+
+    def log_starts(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int | None]:
+        """The log start offsets; None for a partition whose leader does not answer."""
+        found: dict[PartitionKey, int | None] = dict.fromkeys(partitions)
+        with self._failures():
+            admin = AdminClient(self._properties)
+            # One partition without a leader would fail the request for all.
+            led = {
+                (name, number)
+                for name, topic in admin.list_topics(timeout=self._timeout_s).topics.items()
+                for number, each in topic.partitions.items()
+                if each.leader >= 0
+            }
+            keys = {(each[0], each[2]): each for each in partitions}
+            earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
+            asked = {TopicPartition(*each): earliest for each in keys.keys() & led}
+            futures = admin.list_offsets(asked, request_timeout=self._timeout_s) if asked else {}
+            for each, future in futures.items():
+                if future.exception(2 * self._timeout_s) is None:
+                    found[keys[each.topic, each.partition]] = future.result().offset
+        return found
 
     def _failures(self) -> AbstractContextManager[None]:
         return told(str(self._properties["bootstrap.servers"]))

@@ -1,0 +1,100 @@
+"""Checks that keep an import or export from making Apache Kafka delete records.
+
+When a leader starts copying, it moves the log start offset to the first remote segment that its metadata manager lists, or to
+its local log if there is none. It then deletes every segment below that offset.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, TypeAlias
+
+from aquifer_client.topic_metadata.records import Segment
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.settings import ClientSettings, Security
+from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
+
+Offsets: TypeAlias = Mapping[PartitionKey, int | None]
+"""None for a partition whose leader did not answer."""
+
+COPYING_IS_ON: Final = (
+    "copying is on, so Kafka's manager would miss later segments and delete their records; set"
+    " remote.log.copy.disable=true, local.retention.ms=-2 and local.retention.bytes=-2, and export again"
+)
+
+_EARLIEST_LOCAL: Final = -4
+_NO_LEADER: Final = "its leader did not report its offsets; repeat when the partition is online"
+
+
+def unsafe_to_import(
+    segments: Mapping[SegmentKey, Segment], log_starts: Offsets
+) -> dict[SegmentKey, str]:
+    """The finished segments that Kafka would or might delete as soon as it knew them, each with the reason."""
+    refused = {}
+    for key, segment in segments.items():
+        if segment.state != FINISHED:
+            continue
+        topic, _, number = where = partition_key(segment)
+        log_start = log_starts.get(where, 0)
+        if log_start is None:
+            refused[key] = f"{topic}-{number}: {_NO_LEADER}"
+        elif segment.end_offset < log_start:
+            refused[key] = (
+                f"{topic}-{number} starts at offset {log_start}, so Kafka would delete this segment"
+                f" ({segment.start_offset} to {segment.end_offset}); ignore this if it has expired,"
+                " or else keep its objects, which are the only copy"
+            )
+    return refused
+
+
+def unsafe_to_switch(
+    segments: Iterable[Segment], log_starts: Offsets, local_starts: Offsets
+) -> dict[PartitionKey, str]:
+    """The partitions of `log_starts` whose tiered offsets the segments do not cover, each with the reason."""
+    finished: defaultdict[PartitionKey, list[Segment]] = defaultdict(list)
+    for segment in segments:
+        if segment.state == FINISHED:
+            finished[partition_key(segment)].append(segment)
+    found = {}
+    for where, log_start in log_starts.items():
+        local_start = local_starts.get(where, 0)
+        if log_start is None or local_start is None:
+            found[where] = f"partition {where[2]}: {_NO_LEADER}"
+        elif gap := _first_gap(finished[where], log_start, local_start):
+            found[where] = (
+                f"partition {where[2]}: no segment holds the tiered offsets {gap[0]} to {gap[-1]};"
+                " check --metadata, or run `aquifer metadata rebuild --segments-only`, and export again"
+            )
+    return found
+
+
+async def read_local_starts(
+    properties: Mapping[str, str], partitions: Collection[PartitionKey], timeout_s: float
+) -> Offsets | None:
+    """Where the leaders' local logs start, which librdkafka cannot ask. None if only librdkafka supports the properties."""
+    # Imported on use: kio and aiokafka would slow down the start of every command.
+    from aquifer_admin.kafka.wire import Connections  # noqa: PLC0415
+
+    given = {"security.protocol": "PLAINTEXT", **properties}
+    try:
+        settings = ClientSettings.read(properties=["=".join(each) for each in given.items()])
+        connections = Connections(Security(settings.security, None), timeout_s)
+    except InvalidConfigurationError:
+        return None
+    names = {(each[0], each[2]): each for each in partitions}
+    try:
+        cluster = KafkaCluster(connections, settings.bootstrap, timeout_s, "repeat the command")
+        found = await cluster.offsets(names, _EARLIEST_LOCAL)
+    finally:
+        await connections.close()
+    return {names[key]: each if isinstance(each, int) else None for key, each in found.items()}
+
+
+def _first_gap(segments: Sequence[Segment], log_start: int, local_start: int) -> range:
+    covered = log_start
+    for segment in sorted(segments, key=lambda each: each.start_offset):
+        if covered < segment.start_offset:
+            return range(covered, segment.start_offset)
+        covered = max(covered, segment.end_offset + 1)
+    return range(covered, local_start)
