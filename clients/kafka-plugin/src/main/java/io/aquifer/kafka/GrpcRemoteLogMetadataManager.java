@@ -87,7 +87,7 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
         return client().find(partition, epochForOffset, offset);
     }
 
-    /** Highest offset ever finished in the leader epoch, deleted segments included. */
+    /** Highest offset ever finished in the leader epoch, deleted segments included unless the local log still has their records. */
     @Override
     public Optional<Long> highestOffsetForEpoch(TopicIdPartition partition, int leaderEpoch) throws RemoteStorageException {
         return client().highestOffset(partition, leaderEpoch);

@@ -11,6 +11,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.errors.ReplicaNotAvailableException;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -94,17 +95,42 @@ final class GapGuard {
         };
     }
 
+    /**
+     * The offset up to which Kafka need not copy or keep the epoch's records, given the highest ever finished; -1 for none.
+     * Disabling tiering deletes the copies of records that stay in the local log, and those must be copied again.
+     */
+    long highestCopied(int epoch, long everFinished) throws RemoteStorageException {
+        if (everFinished < 0 || view.find(epoch, everFinished).isPresent()) {
+            return everFinished;
+        }
+        try {
+            boolean isLocal = logDirs.replica(partition.topicPartition())
+                    .filter(replica -> Math.max(replica.logStart(), replica.localStart()) <= everFinished).isPresent();
+            if (!isLocal || deletions.highestOffset(epoch) < everFinished) {
+                return everFinished;
+            }
+        } catch (IOException error) {
+            throw unreadable(error);
+        }
+        return view.list(epoch).stream().filter(each -> each.state() == RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+                .mapToLong(each -> PartitionContents.endInEpoch(each, epoch)).max().orElse(-1);
+    }
+
     private Gaps gaps() throws RemoteStorageException {
         try {
             return compare();
         } catch (IOException error) {
-            String text = "Cannot compare the remote segments of " + partition + " with its local log (" + error.getMessage()
-                    + "); check the log directory, unless the replica is being moved or deleted";
-            if (errors.tryAcquire()) {
-                LOG.warn(text);
-            }
-            throw new ReplicaNotAvailableException(text);
+            throw unreadable(error);
         }
+    }
+
+    private ReplicaNotAvailableException unreadable(IOException error) {
+        String text = "Cannot compare the remote segments of " + partition + " with its local log (" + error.getMessage()
+                + "); check the log directory, unless the replica is being moved or deleted";
+        if (errors.tryAcquire()) {
+            LOG.warn(text);
+        }
+        return new ReplicaNotAvailableException(text);
     }
 
     /** While there are gaps the files are read every time, because DeleteRecords closes a gap without changing the view. */

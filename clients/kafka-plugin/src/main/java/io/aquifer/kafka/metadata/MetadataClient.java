@@ -121,7 +121,7 @@ public final class MetadataClient implements AutoCloseable {
         return found;
     }
 
-    /** Highest offset ever finished in the epoch. It needs no guard: too low a value makes Kafka keep and copy more. */
+    /** Highest copied offset of the epoch. A gap does not fail it: too low a value makes Kafka keep and copy more. */
     public Optional<Long> highestOffset(TopicIdPartition partition, int epoch) throws RemoteStorageException {
         PartitionView view = loaded(partition, false);
         Optional<Long> known = view.highest(epoch);
@@ -129,7 +129,7 @@ public final class MetadataClient implements AutoCloseable {
             GetHighestOffsetForEpochResponse answer = askHighest(partition, epoch, false);
             known = Optional.of(view.rememberHighest(epoch, answer.hasOffset() ? answer.getOffset() : -1));
         }
-        return known.filter(highest -> highest >= 0);
+        return Optional.of(guarded(partition, false).highestCopied(epoch, known.get())).filter(highest -> highest >= 0);
     }
 
     /** Every segment that is not deleted, by start offset. */

@@ -146,7 +146,8 @@ final class PartitionContents {
         });
     }
 
-    private static long endInEpoch(RemoteLogSegmentMetadata segment, int epoch) {
+    /** The segment's last offset in one of its leader epochs. */
+    static long endInEpoch(RemoteLogSegmentMetadata segment, int epoch) {
         Map.Entry<Integer, Long> next = segment.segmentLeaderEpochs().higherEntry(epoch);
         return next == null ? segment.endOffset() : next.getValue() - 1;
     }

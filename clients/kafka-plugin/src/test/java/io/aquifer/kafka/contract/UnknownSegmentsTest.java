@@ -115,6 +115,17 @@ class UnknownSegmentsTest extends MetadataScenario {
     }
 
     @Test
+    void localRecordsAreCopiedAgainAfterTieringWasDisabled() throws Exception {
+        update(finished(0, 299, Map.of(0, 0L)), DELETE_SEGMENT_STARTED);
+        replica(100, "0 100");
+        assertEquals(Optional.empty(), manager.highestOffsetForEpoch(partition, 0));
+        finished(100, 199, Map.of(0, 100L));
+        assertEquals(Optional.of(199L), manager.highestOffsetForEpoch(partition, 0));
+        checkpointLogStart(300);
+        assertEquals(Optional.of(299L), manager.highestOffsetForEpoch(partition, 0));
+    }
+
+    @Test
     void eitherCheckpointShowsThatTheLogStartHasPassedAGap() throws Exception {
         replica(100, "0 0");
         checkpointLogStart(40);
