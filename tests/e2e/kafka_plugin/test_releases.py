@@ -44,7 +44,11 @@ def test_an_older_release_tiers_and_reads_back(
 
 async def _tier_and_read(suite: KafkaSuite) -> None:
     async with kafka_topics_of(suite) as make:
-        topic = await make(batches=2)
+        topic = await make(batches=2, assignment=((1,), (1,)))
+        # Kafka names only its first log directory to the plugin, which must find the other.
+        assert topic.folder(0).parent != topic.folder(1).parent
+        await topic.produce(records_of(3), partition=1)
+        await topic.until_offsets(1, local_start=2)
         acked = await topic.produce(records_of(7))
         offsets = await topic.until_cold()
         assert offsets.local_start == 6
