@@ -210,6 +210,18 @@ async def test_moves_keep_every_state_and_fence_the_old_back_end(cluster):
             await topic.add_remote_log_segment_metadata(late)
 
 
+async def test_an_import_reports_offsets_that_no_segment_holds(cluster):
+    await cluster.start_broker(1)
+    tip = await cluster.create_tiered("t")
+    async with cluster.client() as topic:
+        for start in (0, 20):
+            await brought_to(topic, builders.remote_segment(tip, start, start + 9))
+
+    [finding] = (await run_move(cluster, "import"))["findings"]
+
+    assert finding["cause"] == "offsets 10-19 of t-0 are in no remote segment"
+
+
 async def test_undone_and_finished_deletions_spare_later_segments(cluster):
     await cluster.start_broker(1)
     tip = await cluster.create_tiered("t")

@@ -15,6 +15,8 @@ from aquifer_admin.cluster import read_snapshot
 from aquifer_admin.command import command
 from aquifer_admin.connection import Role, Session
 from aquifer_admin.documents import Document
+from aquifer_admin.health.audit import audit_database
+from aquifer_admin.health.output import with_audit
 from aquifer_admin.metadata_topic.blocking import in_thread
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
@@ -108,7 +110,8 @@ async def import_topic(
     peer = session.peer(Role.METADATA)
     kafka = _topic(session, bootstrap_server, kafka_property)
     if nodes := await _node_cluster(session, kafka, kafka_property, topic, {}):
-        return _move_report("import", await nodes.to_postgresql(write=write), written=write)
+        report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
+        return with_audit(report, await audit_database(peer, "") if write else [])
     partitions = await in_thread(kafka.user_partitions)
     # Before the topic is read, so that a segment that expires meanwhile is not refused.
     log_starts = await in_thread(
@@ -132,7 +135,8 @@ async def import_topic(
         bar = progress.add_task("writing metadata", total=_count(planned))
         refused = await write_moves(peer, planned, lambda: progress.advance(bar)) if write else {}
     refused |= {key[2]: text for key, text in unsafe.items()}
-    return _report("import", _rows(planned), written=write, refused=refused)
+    report = _report("import", _rows(planned), written=write, refused=refused)
+    return with_audit(report, await audit_database(peer, topic or "") if write else [])
 
 
 async def export_topic(

@@ -11,7 +11,6 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
 from aquifer_core.errors import AquiferError
-from aquifer_core.health.audit import LOSSES
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.escaping import escaped
 
@@ -23,7 +22,7 @@ from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
 from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.health.audit import read_audit
-from aquifer_admin.health.output import finding_documents, finding_lines
+from aquifer_admin.health.output import with_audit
 from aquifer_admin.recovery.cluster_restore import await_newer_manifest, describe_recovery
 from aquifer_admin.render import Column, Report, as_bytes, as_configs, details, stacked, table
 from aquifer_admin.topic_lookup import TopicIdOption
@@ -200,11 +199,7 @@ async def create(
     ):
         cause = f"the cluster manifest may not have {topic} yet, and a rebuild would leave it out"
         findings.append(FindingCode.CHECK_SKIPPED.found(topic, cause, "keep a manager running"))
-    return Report(
-        document=report.document | {"findings": finding_documents(findings)},
-        body=stacked(report.body, *finding_lines(findings)),
-        exit_code=int(any(each.code in LOSSES for each in findings)),
-    )
+    return with_audit(report, findings)
 
 
 @command(app, "delete")

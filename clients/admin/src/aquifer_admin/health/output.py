@@ -1,12 +1,14 @@
 """Findings as commands print them."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Final
 
+from aquifer_core.health.audit import LOSSES
 from aquifer_core.health.findings import Finding
 
 from aquifer_admin.documents import Document
+from aquifer_admin.render import Report, stacked
 
 _MAX_LINES: Final = 20
 
@@ -32,3 +34,16 @@ def finding_lines(findings: Sequence[Finding]) -> list[str]:
     if len(findings) > _MAX_LINES:
         lines.append(f"{len(findings) - _MAX_LINES} more findings are listed in the JSON output.")
     return lines
+
+
+def with_audit(report: Report, findings: Sequence[Finding]) -> Report:
+    """Adds findings to the report of a command that has done its work. Only a certain loss makes it fail."""
+    is_lost = any(each.is_error and each.code in LOSSES for each in findings)
+    return replace(
+        report,
+        document=report.document
+        | ({"ok": False} if is_lost else {})
+        | {"findings": finding_documents(findings)},
+        body=stacked(report.body, *finding_lines(findings)),
+        exit_code=report.exit_code or int(is_lost),
+    )

@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 from aquifer_client.topic_metadata.records import Segment
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.settings import ClientSettings, Security
@@ -92,9 +93,8 @@ async def read_local_starts(
 
 
 def _first_gap(segments: Sequence[Segment], log_start: int, local_start: int) -> range:
-    covered = log_start
-    for segment in sorted(segments, key=lambda each: each.start_offset):
-        if covered < segment.start_offset:
-            return range(covered, segment.start_offset)
-        covered = max(covered, segment.end_offset + 1)
-    return range(covered, local_start)
+    # Kafka would skip to a later segment even if the offsets before it were still local.
+    end = max([local_start, *(each.start_offset for each in segments)])
+    held = [(-1, range(each.start_offset, each.end_offset + 1)) for each in segments]
+    lost = audit_offsets(OffsetEvidence(tiered=range(log_start, end), segments=held)).lost
+    return lost[0] if lost else range(0)
