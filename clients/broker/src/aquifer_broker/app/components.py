@@ -48,7 +48,7 @@ async def start_components(
     """`starting` stops them in the opposite order. `plugins` is None without remote storage."""
     enter = starting.enter_async_context
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
-    coordinators = parts.coordinators(base, peers, await parts.coordinated_markers(starting, base))
+    coordinators = parts.coordinators(base, peers, parts.coordinated_markers(starting, base))
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)

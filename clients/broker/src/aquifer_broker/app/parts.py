@@ -2,11 +2,10 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
+from contextvars import copy_context
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 
-from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
@@ -36,7 +35,7 @@ from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
 from aquifer_broker.transactions.components import Transactions, TransactionSettings
-from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
+from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers, Journal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,17 +133,24 @@ def peer_network(
     )
 
 
-async def coordinated_markers(
-    starting: AsyncExitStack, base: Foundation
-) -> CoordinatedMarkers | None:
+def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> CoordinatedMarkers | None:
     """Any broker may coordinate a transaction with coordinated partitions, even one without remote storage."""
-    if base.metadata_channel is None:
+    if (channel := base.metadata_channel) is None:
         return None
-    journal = GrpcJournalStore(base.metadata_channel)
-    client = await starting.enter_async_context(
-        CoordinatorClient(ONLY_SHARD, journal, client_settings(base.config.values))
-    )
-    return CoordinatedMarkers(base.view, client.end_transaction, journal)
+    connections = starting.push_async_exit(AsyncExitStack())
+
+    @cache
+    def connect() -> Journal:
+        # Imported on use: a broker without remote storage rarely needs the clients.
+        from aquifer_client.journal.coordinator import CoordinatorClient  # noqa: PLC0415
+        from aquifer_client.journal.store import GrpcJournalStore  # noqa: PLC0415
+
+        store = GrpcJournalStore(channel)
+        client = CoordinatorClient(ONLY_SHARD, store, client_settings(base.config.values))
+        return Journal(store, connections.push_async_exit(client).end_transaction)
+
+    # The context of the start-up has the cluster's identity.
+    return CoordinatedMarkers(base.view, partial(copy_context().run, connect))
 
 
 def coordinators(

@@ -91,7 +91,7 @@ class TieringComponents:
         storage_class: type[RemoteStorageManager],
         metadata_class: type[RemoteLogMetadataManager],
         hot: HotTraffic,
-        led: LedPartitions,
+        led: LedPartitions | None = None,
         released_tails: ReleasedTails | None = None,
         make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure,
         is_broker_ready: Callable[[], bool] = lambda: True,

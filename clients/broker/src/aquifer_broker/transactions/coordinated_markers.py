@@ -1,7 +1,7 @@
 """Markers of coordinated partitions, which any broker sends straight to the batch coordinator."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import structlog
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
@@ -25,15 +25,19 @@ EndTransaction = Callable[[Sequence[LogKey], EndRequest], Awaitable[list[Result]
 K = TypeVar("K")
 
 
+class Journal(NamedTuple):
+    """Lists the logs, and orders markers in them."""
+
+    store: JournalStore
+    end_transaction: EndTransaction
+
+
 class CoordinatedMarkers:
     """Sends the markers of one transaction in as few requests as possible."""
 
-    def __init__(
-        self, view: ClusterView, end_transaction: EndTransaction, journal: JournalStore
-    ) -> None:
+    def __init__(self, view: ClusterView, journal: Callable[[], Journal]) -> None:
         self._journal = journal
         self._view = view
-        self._end_transaction = end_transaction
 
     def logs(self, partitions: Iterable[PartitionName]) -> dict[PartitionName, LogKey]:
         """The coordinated ones among the partitions."""
@@ -51,7 +55,7 @@ class CoordinatedMarkers:
         """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
         keys = {log_key(each.topic_id, each.partition): each for each in partitions}
         try:
-            kept = await self._journal.logs(ONLY_SHARD, keys)
+            kept = await self._journal().store.logs(ONLY_SHARD, keys)
         except AquiferError as error:
             if is_unimplemented(error):  # an earlier release, which has no journal
                 return {}
@@ -69,7 +73,7 @@ class CoordinatedMarkers:
         try:
             for start in range(0, len(names), most):
                 part = names[start : start + most]
-                ordered = await self._end_transaction([logs[name] for name in part], end)
+                ordered = await self._journal().end_transaction([logs[name] for name in part], end)
                 for name, each in zip(part, ordered, strict=True):
                     results[name] = MarkerResult(ErrorCode(each.error_code))
         except AquiferError as error:
