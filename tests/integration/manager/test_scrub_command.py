@@ -23,7 +23,12 @@ async def tiered(suite: AdminSuite, count: int) -> list[dict[str, Any]]:
 async def test_a_missing_segment_is_reported_and_healed_on_demand(admin_suite: AdminSuite) -> None:
     admin = admin_suite.admin
     rows = await tiered(admin_suite, 2)
-    assert await admin.json("scrub", "orders") == {
+    clean = await admin.json("scrub", "orders")
+    # The simulated broker is written against an earlier release's service.
+    assert [each["code"] for each in clean.pop("audit")] == ["check_skipped"]
+    assert clean == {
+        "accepted_gaps": [],
+        "remedy": None,
         "topic": "orders",
         "heal": False,
         "ok": True,

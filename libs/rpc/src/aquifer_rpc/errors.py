@@ -122,6 +122,11 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
 
     Long texts and metadata values are truncated so that the status fits in the trailers.
     """
+    if isinstance(error, NotImplementedError):
+        # A servicer that was written before its service gained the method.
+        return status_pb2.Status(
+            code=StatusCode.UNIMPLEMENTED.value[0], message="method not implemented"
+        )
     if not isinstance(error, AquiferError):
         text = f"internal error, see the server's log for request {request_id}"
         error = core.InternalError(text, metadata={REQUEST_ID_METADATA: request_id})
