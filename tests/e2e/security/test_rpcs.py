@@ -90,6 +90,7 @@ def test_a_coordinator_reaches_only_its_journal_and_transaction_states():
     others = [name for name in allowed if not re.match(r"/grpc\.|.*\.Journal", name)]
     assert {METHODS[name].name for name in others} <= {
         "GetTransaction",
+        "GetCapabilities",
         "DescribeClocks",
         "ReportClock",
     }

@@ -62,7 +62,7 @@ async def test_postgresql_is_compared_with_the_metadata_service(metadata_databas
     told = pb.DescribeClocksResponse(
         database_time_ms=readings.database_time_ms, service_time_ms=readings.service_time_ms
     )
-    assert describe_skews(told, "here:1") == [
+    assert [each.text for each in describe_skews(told, "here:1")] == [
         f"clock: PostgreSQL is 1d0h {direction} metadata at here:1; synchronize the clocks"
     ]
 

@@ -350,8 +350,8 @@ async def test_scrub_finds_the_missing_and_corrupt_files_of_untiered_batches(
         outcome = await admin.run("scrub", "orders", "--json")
     assert outcome.code == 1
     assert [tuple(each.values()) for each in outcome.document["wal_findings"]] == [
-        (0, str(missing), "missing"),
-        (1, str(corrupt), "corrupt"),
+        (0, str(missing), "missing", None),
+        (1, str(corrupt), "corrupt", None),
     ]
 
 

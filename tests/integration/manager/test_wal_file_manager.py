@@ -346,7 +346,7 @@ async def test_scrub_finds_missing_and_corrupt_files(world, services, tmp_path):
         outcome = await admin.run("scrub", "orders", "--json")
     assert outcome.code == 1
     assert [tuple(each.values()) for each in outcome.document["wal_findings"]] == [
-        (0, str(missing), "missing"),
-        (1, str(missing), "missing"),
-        (0, str(corrupt), "corrupt"),
+        (0, str(missing), "missing", None),
+        (1, str(missing), "missing", None),
+        (0, str(corrupt), "corrupt", None),
     ]

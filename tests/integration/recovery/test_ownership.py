@@ -91,6 +91,7 @@ async def test_a_neighbours_newer_topic_of_the_same_name_is_left_alone(cluster, 
     cluster_id = (await cluster.snapshot()).cluster_id
     await cluster.stop()
     async with second() as neighbour:
+        await neighbour.json("aquifer store share")
         await neighbour.start(1)
         await tier(neighbour, "orders", RECORDS[::-1])
         theirs = (await neighbour.topics())["orders"].topic_id

@@ -5,8 +5,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceServicer
-from aquifer_rpc.convert import tip_to_pb
-from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert import tip_to_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 
 from aquifer_metadata.domain.audit import AuditStore

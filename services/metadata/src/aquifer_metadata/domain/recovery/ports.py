@@ -6,10 +6,10 @@ from typing import Literal, NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.recovery import LocalLog
+from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import Chunk, StoredLog
-from aquifer_core.cluster_metadata.transactions import Decision
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
