@@ -249,3 +249,14 @@ def test_a_transaction_that_is_open_at_a_gap_keeps_the_outcome_in_its_segment(co
 
     assert outcomes(found) == [(10, committed), (21, not committed)]
     assert (log.gaps, log.damage) == ([range(10, 20)], [])
+
+
+def test_a_producer_of_old_records_outlasts_the_first_checkpoint():
+    batch = placed(stored(producer=7, epoch=0, sequence=0), 0)
+    now_ms = batch_of(batch).max_timestamp_ms + 10_000
+    log = LogReplay(Evidence(), TieredPart(0), ProducerState(), [FILE])
+    assert [*log.mirrored([batch]), *log.unmirrored([], now_ms)] == [batch]
+
+    producers = ProducerState.from_snapshot(1, log.producers.to_snapshot())
+
+    assert [producers.remove_expired(now_ms + age_ms, 1000) for age_ms in (999, 1000)] == [0, 1]

@@ -136,6 +136,9 @@ class LogReplay:
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
             # A copy ends with its last entry.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
+        # The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell.
+        for producer in () if self._is_stamped else self.producers.entries():
+            producer.last_timestamp_ms = now_ms
         if missing := self._missing_files:
             file, offset = next(iter(missing.items()))
             self.damage.append(
