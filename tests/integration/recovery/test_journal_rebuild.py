@@ -286,7 +286,12 @@ async def test_nothing_runs_on_an_interrupted_rebuild_and_a_repeat_completes_it(
 
     await cluster.json(APPLY)
     assert await cluster.entries() == entries
-    assert (await cluster.log()).producers == producers_after(*entries).to_snapshot()
+    snapshot, expected = (await cluster.log()).producers, producers_after(*entries)
+    # The producer's expiry counts from the rebuild.
+    rebuilt_ms = ProducerState.from_snapshot(3, snapshot).get(1).last_timestamp_ms
+    assert rebuilt_ms > expected.get(1).last_timestamp_ms
+    expected.get(1).last_timestamp_ms = rebuilt_ms
+    assert snapshot == expected.to_snapshot()
     assert (await cluster.own_shard()).owner == "owner"
 
 

@@ -6,12 +6,14 @@ import time
 import uuid
 from collections import Counter
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.coordinated import committer
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.transactions.coordinated_markers import Journal
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient as TransactionClient
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_coordinator.domain.sequencer import Sequencer
@@ -266,7 +268,8 @@ async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monke
 
     for node in cluster.nodes.values():
         markers = node.services.transactions.markers.coordinated
-        monkeypatch.setattr(markers, "_end_transaction", delay_first(markers._end_transaction))
+        store, send = markers._journal()
+        monkeypatch.setattr(markers, "_journal", partial(Journal, store, delay_first(send)))
     producer = await new_producer(cluster, "x")
     await producer.send("t", b"committed")
     await finish(producer, commit=True)
