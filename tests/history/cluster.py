@@ -184,6 +184,7 @@ class Cluster(Stack):
         return self.coordinator_links[self.coordinators[number]].address
 
     def _broker_spec(self, number):
+        self._replication_ports += hold_ports(max(0, number + 1 - len(self._replication_ports)))
         spec = super()._broker_spec(number)
         return replace(
             spec, ready_timeout_s=RECOVERY_S, ports=(*spec.ports, self._replication_ports[number])
@@ -207,16 +208,19 @@ class Cluster(Stack):
 
 
 @asynccontextmanager
-async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S, coordinators=0):
-    """A failure inside the context gets the state of the cluster as a note."""
+async def running_cluster(
+    data_dir, broker_properties, lease_s=LEASE_S, coordinators=0, *, brokers=None, manager=None
+):
+    """`brokers` has each one's own properties, by number. A failure inside the context gets the state of the cluster as a note."""
     settings = quick_settings(
         data_dir,
-        brokers=len(BROKER_IDS),
+        brokers=len(brokers or BROKER_IDS),
         coordinators=coordinators,
         metadata={
             "AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(lease_s * 1000),
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
             "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000",
+            "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "3600",
         },
         # A rebuild waits three of these intervals for a sign that the cluster is alive elsewhere.
         storage={"AQUIFER_STORAGE_METADATA__INTERVAL_S": "1"},
@@ -224,6 +228,7 @@ async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S, coordina
             "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "5000",
+            **(manager or {}),
         },
         broker={
             "replica.lag.time.max.ms": str(lease_s * 1000),
@@ -234,7 +239,10 @@ async def running_cluster(data_dir, broker_properties, lease_s=LEASE_S, coordina
         },
     )
     async with AsyncExitStack() as running:
-        cluster = Cluster(settings, running.enter_context(proxy_process()))
+        cluster = Cluster(
+            replace(settings, broker_overrides=brokers or {}),
+            running.enter_context(proxy_process()),
+        )
         try:
             await running.enter_async_context(cluster)
         except ProcessFailedError as error:

@@ -399,7 +399,7 @@ class TransactionalWorkload(Workload):
 
         for number in range(len(self.histories)):
             producer.produce(self.topic, b"%100d" % value, partition=number, on_delivery=delivered)
-        _send_offset(producer, TopicPartition(self.topic, 0, value + 1), group)
+        send_offset(producer, TopicPartition(self.topic, 0, value + 1), group)
         # Pacing here makes most faults hit an open transaction.
         time.sleep(0.3)
         if value % 3 == 2:
@@ -417,7 +417,7 @@ def _rewind_tail(history, value):
     history.consumed[:] = [each for each in history.consumed if each[1] < value]
 
 
-def _send_offset(producer, offset, group):
+def send_offset(producer, offset, group):
     """Enforces the timeout, which librdkafka does not do while it waits for the group coordinator.
 
     It also keeps waiting for a coordinator that has stopped, so a missing broker ends the wait early.

@@ -1,0 +1,209 @@
+"""What an operator does to a running cluster. Each is `async action(site, target, rng)`; `schedule` says what the target is."""
+
+import asyncio
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+from aquifer_standalone.ports import hold_port
+from aquifer_standalone.stack import BUCKET, STATELESS
+from confluent_kafka import TopicPartition
+from fixtures.polling import eventually
+from history.cluster import LEASE_S, RECOVERY_S
+from history.operations.applications import AGE_MS
+from history.operations.ledger import tokens_in
+from history.operations.site import KEEP_ALL, SHAPES
+from minio.error import S3Error
+
+_OTHER_SETTINGS = (
+    {},
+    {"log.retention.hours": "1"},
+    KEEP_ALL | {"log.retention.bytes": "1"},
+    KEEP_ALL | {"log.roll.ms": "20000"},
+)
+_CONFIGS = (
+    "segment.bytes=2048",
+    "segment.bytes=1048576",
+    "segment.ms=8000",
+    "segment.ms=12000",
+    "local.retention.bytes=1",
+    "local.retention.bytes=4096",
+)
+_MAX_PARTITIONS = 2
+
+
+async def add_broker(site, _, rng):
+    """Most get a file with another retention, or with none."""
+    if site.added:
+        await _remove(site, rng)
+    disks, stateless = SHAPES[site.shape]
+    settings = rng.choice(_OTHER_SETTINGS) | dict(
+        STATELESS if rng.randrange(disks + stateless) < 2 * stateless else {}
+    )
+    site.added[await site.cluster.add_broker(settings)] = settings
+    # Retention has time to run before the operator looks.
+    await asyncio.sleep(4)
+
+
+async def remove_broker(site, target, rng):
+    if not site.added:
+        await add_broker(site, target, rng)
+    await _remove(site, rng)
+
+
+async def _remove(site, rng):
+    number, _ = site.added.popitem()
+    if has_disk := site.has_disk(number):
+        await site.succeeds("brokers", "drain", number, "--apply")
+    await site.cluster.remove_broker(number, kill=rng.random() < 0.5)
+    if has_disk:
+        await site.succeeds("brokers", "remove", number, done_if="not registered")
+
+
+async def change_config(site, topic, rng):
+    await site.succeeds("topics", "alter", topic, "--set", rng.choice(_CONFIGS))
+
+
+async def suspend_deletion(site, topic, _):
+    """Without the policy `delete`, retention does not apply."""
+    await site.succeeds(
+        "topics", "alter", topic, "--set", "cleanup.policy=", "--set", "retention.ms=1000"
+    )
+    await asyncio.sleep(4)
+    await restore_retention(site, topic)
+
+
+async def restore_retention(site, topic):
+    await site.succeeds(
+        "topics", "alter", topic, "--unset", "cleanup.policy", "--unset", "retention.ms"
+    )
+
+
+async def add_partitions(site, topic, rng):
+    if site.partitions[topic] == _MAX_PARTITIONS:
+        await change_config(site, topic, rng)
+    else:
+        await site.grow(topic, site.partitions[topic] + 1)
+
+
+async def delete_records(site, topic, rng):
+    number = rng.randrange(site.partitions[topic])
+    ledger = site.ledger
+    kept = [
+        each.offset
+        for token, each in enumerate(ledger.sent[:])
+        if (each.topic, each.partition) == (topic, number)
+        and each.offset
+        and token not in ledger.excused
+    ]
+    offset = max(rng.choice(kept or [0]), 0)
+    await site.kafka(
+        lambda admin: admin.delete_records(
+            [TopicPartition(topic, number, offset)], request_timeout=10
+        )
+    )
+    ledger.excuse(topic, lambda each: each.partition == number and (each.offset or 0) < offset)
+
+
+async def expire(site, topic, rng):
+    age_s = rng.choice((5, 20, 60))
+    await site.succeeds("topics", "alter", topic, "--set", f"retention.ms={AGE_MS + age_s * 1000}")
+    await asyncio.sleep(4)
+    await restore_retention(site, topic)
+    # A broker that is cut off applies the old setting until it has lost its partitions.
+    until_s = time.time() + 2 * LEASE_S - age_s
+    await asyncio.sleep(max(0, until_s - time.time()))
+    site.ledger.excuse(topic, lambda each: each.time_s < until_s)
+
+
+async def delete_and_undelete(site, topic, rng):
+    """Only a coordinated topic gets its untiered records back."""
+    tiered_until = (await site.tiered_until())[topic]
+    topic_id = (await site.succeeds("topics", "describe", topic)).document["topic"]["topic_id"]
+    await site.succeeds("topics", "delete", topic, "--yes", done_if="NOT_FOUND")
+    await asyncio.sleep(rng.choice((0, 1, 3)))
+    await site.create(topic, f"--topic-id={topic_id}")
+    if not topic.startswith("coordinated"):
+        site.ledger.excuse(
+            topic,
+            lambda each: each.offset is None or not 0 <= each.offset < tiered_until[each.partition],
+        )
+    await site.until_in_manifest(topic)
+
+
+async def lose_segment_object(site, topic, rng):
+    """Of a partition's first, last or any segment."""
+
+    def lose():
+        keys = sorted(each.object_name for each in site.objects(f"{topic}-"))
+        number = str(rng.randrange(site.partitions[topic]))
+        segments = [
+            key.removesuffix(".manifest")
+            for key in keys
+            if key.endswith(".manifest") and key.split("/")[1] == number
+        ]
+        segment = rng.choice([segments[0], segments[-1], rng.choice(segments)])
+        return _lose(
+            site, rng.choice([key for key in keys if key.startswith(segment)]), f"{segment}.log"
+        )
+
+    await eventually(lambda: asyncio.to_thread(lose), timeout_s=RECOVERY_S, interval_s=1)
+
+
+async def lose_wal_file(site, topic, rng):
+    """Tiering stays paused until the operator looks, so that the file is still needed. Brokers that restart afterwards lack its records."""
+    if topic == "tiered":
+        await lose_segment_object(site, topic, rng)
+        return
+    await site.succeeds("partitions", "pause", topic)
+    ledger, first = site.ledger, len(site.ledger.sent)
+
+    def lose():
+        for each in sorted(site.objects("wal/"), key=lambda each: each.last_modified, reverse=True):
+            with suppress(S3Error):
+                sent = [
+                    ledger.sent[token]
+                    for token in tokens_in(site.content(each.object_name))
+                    if token >= first
+                ]
+                # Nothing could tell of a file that is lost together with the only record of its commit.
+                is_old = time.time() - each.last_modified.timestamp() > 3
+                if is_old and any(one.topic == topic and one.offset for one in sent):
+                    return _lose(site, each.object_name, each.object_name)
+        return False
+
+    await eventually(lambda: asyncio.to_thread(lose), timeout_s=RECOVERY_S, interval_s=1)
+
+
+def _lose(site, key, records_key):
+    tokens = tokens_in(site.content(records_key))
+    site.ledger.destroyed |= tokens
+    site.to_scrub |= {site.ledger.sent[token].topic for token in tokens} | site.topics.keys() & {
+        key.partition("-")[0]
+    }
+    site.cluster.s3.target.client().remove_object(BUCKET, key)
+    print(f"      lost {key}", flush=True)  # noqa: T201
+    return True
+
+
+async def cut_standby_from_storage(site, *_):
+    """Then the owner restarts, and must get its lease back."""
+    owner = await eventually(site.cluster.active_coordinator, timeout_s=RECOVERY_S)
+    [standby] = [site.child(name) for name in site.cluster.coordinators if name != owner]
+    spec = standby.spec
+    with hold_port() as nobody:
+        await standby.stop()
+        standby.spec = replace(
+            spec,
+            env={
+                **spec.env,
+                "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": f"127.0.0.1:{nobody.number}",
+            },
+        )
+        await standby.start()
+        await site.child(owner).stop()
+        await site.child(owner).start()
+        await site.until_progress()
+        await standby.stop()
+    standby.spec = spec
+    await standby.start()

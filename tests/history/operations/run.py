@@ -1,0 +1,120 @@
+"""Runs rounds of operations, and checks the rule after each."""
+
+import asyncio
+import itertools
+import time
+from collections import Counter
+from datetime import UTC, datetime
+
+from aquifer_standalone.life import ProcessFailedError
+from aquifer_standalone.stack import STATELESS
+from fixtures.polling import eventually
+from history.cluster import LEASE_S, RECOVERY_S, running_cluster
+from history.operations.applications import AGE_MS, INPUT, RESULTS
+from history.operations.remedies import Operator
+from history.operations.site import KEEP_ALL, SHAPES, Site
+
+# ruff: noqa: T201
+
+_BROKERS = {
+    "auto.create.topics.enable": "false",
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": "5000",
+    "diskless.segment.ms": "60000",
+    # As in Kafka, a leader expires producers by their records' timestamps.
+    "producer.id.expiration.ms": str(2 * AGE_MS),
+}
+# Listing the bucket more often would take a third of a core.
+_MANAGER = {
+    "AQUIFER_MANAGER_TASK_INTERVAL_MS": "2000",
+    "AQUIFER_MANAGER_WAL_INTERVAL_MS": "5000",
+    "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "30000",
+}
+_EXAMPLES = 8
+
+
+async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
+    """Prints what happens, and returns the violations of the first round that has any, with a few examples each."""
+    disks, stateless = SHAPES[shape]
+    files = {
+        number + 1: KEEP_ALL | dict(STATELESS if number >= disks else {})
+        for number in range(disks + stateless)
+    }
+    started, done = time.monotonic(), Counter()
+    async with running_cluster(
+        data_dir, _BROKERS, lease_s, coordinators=2, brokers=files, manager=_MANAGER
+    ) as cluster:
+        site = Site(cluster, shape)
+        operator = Operator(site)
+        for topic in site.topics:
+            await site.create(topic)
+        with site.applications:
+            await site.until_in_manifest(topic)
+            await _until_tiering(site, await site.tiered_until())
+            for steps, number in zip(rounds, itertools.cycle(files)):
+                done.update(each.operation.__name__ for each in steps)
+                print(
+                    f"{done.total():4}  {datetime.now(UTC):%X}  {' '.join(map(str, steps))}",
+                    flush=True,
+                )
+                try:
+                    await _carry_out(site, steps)
+                    await operator.until_healthy()
+                    await _check(site, number)
+                except* (AssertionError, ProcessFailedError) as stuck:
+                    cluster.report("did not recover", list(map(str, stuck.exceptions)))
+                    print(await cluster.describe(), flush=True)
+                if cluster.violations:
+                    break
+    plain, attempts = site.ledger.promises()
+    print(
+        f"{shape}: {done.total()} operations in {time.monotonic() - started:.0f} s: {dict(done.most_common())}"
+    )
+    print(
+        f"{len(plain)} acknowledged records and {len(attempts)} transactions; remedies: {dict(operator.followed)}"
+    )
+    print(f"Violations: {len(cluster.violations)}. Process logs are in {cluster.logs.resolve()}")
+    return cluster.violations
+
+
+async def _carry_out(site, steps):
+    async with asyncio.TaskGroup() as group:
+        for each in steps:
+            if each.target != "database":
+                group.create_task(each.run(site))
+    for each in steps:
+        if each.target == "database":
+            await each.run(site)
+
+
+async def _check(site, number):
+    """Replaces a broker with an empty one, and reads everything in its zone."""
+    cluster, tiered = site.cluster, await site.tiered_until()
+    await cluster.until_in_sync()
+    await cluster.replace_brokers(number)
+    await cluster.until_in_sync()
+    await site.until_progress()
+    promises = site.ledger.promises()
+    served = await asyncio.to_thread(site.applications.read, f"zone-{number}")
+    found = site.ledger.violations(promises, served) | {
+        "exited by itself": cluster.unexpected_exits(),
+        "client error": site.applications.errors,
+    }
+    for kind, examples in found.items():
+        if examples:
+            cluster.report(kind, [f"{len(examples)} times", *examples[:_EXAMPLES]])
+    await _until_tiering(site, tiered)
+
+
+async def _until_tiering(site, before):
+    async def advanced():
+        now = await site.cluster.tiered_until()
+        stuck = [
+            (topic, number)
+            for topic, ends in before.items()
+            for number, end in enumerate(ends)
+            if topic in site.topics.keys() - {INPUT, RESULTS} and now[topic][number] == end
+        ]
+        assert not stuck, f"{stuck} are not being tiered"
+        return True
+
+    await eventually(advanced, timeout_s=RECOVERY_S, interval_s=0.5)

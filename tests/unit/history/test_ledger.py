@@ -1,0 +1,54 @@
+"""The rule of the runs with operations notices each kind of violation, and their schedule is reproducible."""
+
+import pytest
+from history.operations.ledger import Attempt, Ledger
+from history.operations.schedule import KINDS, random_steps
+
+
+@pytest.fixture
+def ledger():
+    """Token 0 is plain. 1 and 2 are aborted, 3 and 4 committed, 5 and 6 in doubt, and 7 and 8 committed after a rebuild."""
+    made = Ledger()
+    made.sent[made.send("a", 0)].offset = 0
+    for input_offset, rebuilds, committed in (
+        (0, 0, False),
+        (0, 0, True),
+        (1, 0, None),
+        (1, 1, True),
+        (2, 1, True),
+    ):
+        made.attempts.append(attempt := Attempt(input_offset, 0, rebuilds, committed))
+        for topic in "ab":
+            made.send(topic, 0, attempt)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("served", "kinds"),
+    [
+        ([0, 3, 4, 7, 8], set()),
+        ([0, 3, 4, 5, 6, 7, 8], set()),
+        ([3, 4, 7, 8], {"lost"}),
+        ([0, 0, 3, 4, 7, 8], {"duplicated"}),
+        ([0, 1, 3, 4, 7, 8], {"aborted read", "input repeated"}),
+        ([0, 7, 8], {"lost commit", "input skipped"}),
+        ([0, 3, 4, 5, 7, 8], {"torn transaction"}),
+    ],
+)
+def test_violations(ledger, served, kinds):
+    assert ledger.violations(ledger.promises(), served).keys() == kinds
+
+
+def test_a_lost_object_excuses_its_records_only_once_the_operator_has_accepted_it(ledger):
+    ledger.destroyed.add(0)
+    assert ledger.violations(ledger.promises(), [3, 4, 7, 8]).keys() == {"lost"}
+    ledger.accept_loss("a")
+    assert ledger.violations(ledger.promises(), [3, 4, 7, 8]) == {}
+
+
+def test_a_seed_fixes_a_schedule_that_has_every_kind():
+    rounds = list(random_steps("mixed", 1, 300))
+
+    assert rounds == list(random_steps("mixed", 1, 300))
+    assert sum(map(len, rounds)) == 300
+    assert {step.operation.__name__ for each in rounds for step in each} == set(KINDS)
