@@ -10,7 +10,7 @@ from aquifer_standalone.stack import BUCKET, STATELESS
 from confluent_kafka import TopicPartition
 from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S
-from history.operations.applications import AGE_MS
+from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.ledger import tokens_in
 from history.operations.site import KEEP_ALL, SHAPES
 from minio.error import S3Error
@@ -30,6 +30,7 @@ _CONFIGS = (
     "local.retention.bytes=4096",
 )
 _MAX_PARTITIONS = 2
+_HISTORY_S = 300
 
 
 async def add_broker(site, _, rng):
@@ -87,16 +88,30 @@ async def add_partitions(site, topic, rng):
 
 
 async def delete_records(site, topic, rng):
-    number = rng.randrange(site.partitions[topic])
-    ledger = site.ledger
+    await _delete_before(site, topic, rng.randrange(site.partitions[topic]), rng.choice, 0)
+
+
+async def trim(site):
+    """Every round reads and scrubs all records, so a long run would slow down without end."""
+    for topic, number in site.applications.places():
+        if topic not in (INPUT, RESULTS):
+            await _delete_before(site, topic, number, max, _HISTORY_S)
+
+
+async def _delete_before(site, topic, number, choose, min_age_s):
+    ledger, until_s = site.ledger, time.time() - min_age_s
     kept = [
         each.offset
         for token, each in enumerate(ledger.sent[:])
         if (each.topic, each.partition) == (topic, number)
         and each.offset
+        and each.time_s < until_s
+        and not each.attempt
         and token not in ledger.excused
     ]
-    offset = max(rng.choice(kept or [0]), 0)
+    if not kept:
+        return
+    offset = max(choose(kept), 0)
     await site.kafka(
         lambda admin: admin.delete_records(
             [TopicPartition(topic, number, offset)], request_timeout=10

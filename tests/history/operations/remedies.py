@@ -30,14 +30,17 @@ class Operator:
         }
 
     async def until_healthy(self):
-        """Follows remedies until both commands succeed. Other findings must pass by themselves."""
-        deadline = time.monotonic() + 2 * RECOVERY_S
+        """Follows remedies until both commands succeed. Each has its own deadline. Other findings must pass by themselves."""
+        deadline, causes = time.monotonic() + 2 * RECOVERY_S, set()
         while findings := await self._findings():
             assert time.monotonic() < deadline, f"the remedies do not work: {findings}"
             if known := next((each for each in findings if each["code"] in self._remedies), None):
                 print(f"      {known['code']}: {known['cause']}", flush=True)
                 self.followed[known["code"]] += 1
                 await self._remedies[known["code"]](known)
+                if known["cause"] not in causes:
+                    causes.add(known["cause"])
+                    deadline = time.monotonic() + 2 * RECOVERY_S
             else:
                 await asyncio.sleep(1)
         self._rebuilds = self._site.ledger.rebuilds

@@ -10,6 +10,7 @@ from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.stack import STATELESS
 from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S, running_cluster
+from history.operations.actions import trim
 from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.remedies import Operator
 from history.operations.site import KEEP_ALL, SHAPES, Site
@@ -60,6 +61,7 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
                     await _carry_out(site, steps)
                     await operator.until_healthy()
                     await _check(site, number)
+                    await trim(site)
                 except* (AssertionError, ProcessFailedError) as stuck:
                     cluster.report("did not recover", list(map(str, stuck.exceptions)))
                     print(await cluster.describe(), flush=True)
