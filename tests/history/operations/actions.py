@@ -31,6 +31,8 @@ _CONFIGS = (
 )
 _MAX_PARTITIONS = 2
 _HISTORY_S = 300
+# Two task intervals of the manager. There is nothing to wait for where retention rightly deletes nothing.
+_RETENTION_S = 4
 
 
 async def add_broker(site, _, rng):
@@ -42,8 +44,7 @@ async def add_broker(site, _, rng):
         STATELESS if rng.randrange(disks + stateless) < 2 * stateless else {}
     )
     site.added[await site.cluster.add_broker(settings)] = settings
-    # Retention has time to run before the operator looks.
-    await asyncio.sleep(4)
+    await asyncio.sleep(_RETENTION_S)
 
 
 async def remove_broker(site, target, rng):
@@ -70,7 +71,7 @@ async def suspend_deletion(site, topic, _):
     await site.succeeds(
         "topics", "alter", topic, "--set", "cleanup.policy=", "--set", "retention.ms=1000"
     )
-    await asyncio.sleep(4)
+    await asyncio.sleep(_RETENTION_S)
     await restore_retention(site, topic)
 
 
@@ -101,29 +102,29 @@ async def trim(site):
 async def _delete_before(site, topic, number, choose, min_age_s):
     ledger, until_s = site.ledger, time.time() - min_age_s
     kept = [
-        each.offset
+        (each.offset, token)
         for token, each in enumerate(ledger.sent[:])
         if (each.topic, each.partition) == (topic, number)
-        and each.offset
+        and each.offset not in (None, -1)
         and each.time_s < until_s
         and not each.attempt
         and token not in ledger.excused
     ]
     if not kept:
         return
-    offset = max(choose(kept), 0)
+    offset, first_kept = choose(kept)
     await site.kafka(
         lambda admin: admin.delete_records(
             [TopicPartition(topic, number, offset)], request_timeout=10
         )
     )
-    ledger.excuse(topic, lambda each: each.partition == number and (each.offset or 0) < offset)
+    ledger.excuse_before(first_kept)
 
 
 async def expire(site, topic, rng):
     age_s = rng.choice((5, 20, 60))
     await site.succeeds("topics", "alter", topic, "--set", f"retention.ms={AGE_MS + age_s * 1000}")
-    await asyncio.sleep(4)
+    await asyncio.sleep(_RETENTION_S)
     await restore_retention(site, topic)
     # A broker that is cut off applies the old setting until it has lost its partitions.
     until_s = time.time() + 2 * LEASE_S - age_s
@@ -206,13 +207,13 @@ async def cut_standby_from_storage(site, *_):
     owner = await eventually(site.cluster.active_coordinator, timeout_s=RECOVERY_S)
     [standby] = [site.child(name) for name in site.cluster.coordinators if name != owner]
     spec = standby.spec
-    with hold_port() as nobody:
+    with hold_port() as unused_port:
         await standby.stop()
         standby.spec = replace(
             spec,
             env={
                 **spec.env,
-                "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": f"127.0.0.1:{nobody.number}",
+                "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": f"127.0.0.1:{unused_port.number}",
             },
         )
         await standby.start()

@@ -160,6 +160,7 @@ class Applications:
 
         def delivered(error, message):
             if error is None:
+                sent.acknowledged_s = time.time()
                 sent.offset = -1 if message.offset() is None else message.offset()
 
         producer.produce(

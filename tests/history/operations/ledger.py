@@ -41,6 +41,13 @@ class Sent:
     time_s: float
     attempt: Attempt | None = None
     offset: int | None = None
+    acknowledged_s: float | None = None
+
+    def may_precede(self, other):
+        """In the log of `other`, whose offset is known."""
+        if self.offset in (None, -1):
+            return self.time_s <= other.acknowledged_s
+        return self.offset < other.offset
 
 
 @dataclass
@@ -72,6 +79,12 @@ class Ledger:
             token
             for token, each in enumerate(self.sent[:])
             if each.topic == topic and condition(each)
+        )
+
+    def excuse_before(self, token):
+        kept = self.sent[token]
+        self.excuse(
+            kept.topic, lambda each: each.partition == kept.partition and each.may_precede(kept)
         )
 
     def accept_loss(self, topic):

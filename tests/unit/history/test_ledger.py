@@ -1,7 +1,7 @@
 """The rule of the runs with operations notices each kind of violation, and their schedule is reproducible."""
 
 import pytest
-from history.operations.ledger import Attempt, Ledger
+from history.operations.ledger import Attempt, Ledger, Sent
 from history.operations.schedule import KINDS, random_steps
 
 
@@ -44,6 +44,23 @@ def test_a_lost_object_excuses_its_records_only_once_the_operator_has_accepted_i
     assert ledger.violations(ledger.promises(), [3, 4, 7, 8]).keys() == {"lost"}
     ledger.accept_loss("a")
     assert ledger.violations(ledger.promises(), [3, 4, 7, 8]) == {}
+
+
+def test_deleting_records_excuses_only_those_that_may_precede_the_first_kept_one():
+    before = [Sent("a", 0, 1, offset=4), Sent("a", 0, 1), Sent("a", 0, 2.5, offset=-1)]
+    kept = Sent("a", 0, 2, offset=5, acknowledged_s=3)
+    others = [
+        Sent("a", 0, 1, offset=6),
+        Sent("a", 0, 4),
+        Sent("a", 0, 4, offset=-1),
+        Sent("a", 1, 1, offset=0),
+        Sent("b", 0, 1, offset=0),
+    ]
+    ledger = Ledger([*before, kept, *others])
+
+    ledger.excuse_before(len(before))
+
+    assert ledger.excused == {0, 1, 2}
 
 
 def test_a_seed_fixes_a_schedule_that_has_every_kind():
