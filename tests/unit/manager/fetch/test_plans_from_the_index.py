@@ -127,3 +127,30 @@ async def test_missing_segment_is_looked_up_and_reindexed(reads: Reads) -> None:
         wanted = at(offset, is_committed=False, reach_bytes=1 << 30)
         assert (await plan(reads, wanted)).segment == segment
     assert asked(reads) == before
+
+
+@pytest.mark.parametrize("reach_bytes", [0, 1 << 30])
+@pytest.mark.parametrize("transactional", [2, 4])
+async def test_a_plan_that_reads_indexes_finds_the_new_copy(reads, transactional, reach_bytes):
+    """The broker gets no plan to fail with, so it never asks for a fresh one."""
+    first = [await put(reads, each, transaction=each == transactional) for each in range(SEGMENTS)]
+    await indexed(reads)
+    wanted = at(25, is_committed=True, reach_bytes=reach_bytes)
+    before = await plan(reads, wanted)
+    healed = await put(reads, 2, transaction=transactional == 2)
+    await reads.delete(first[2])
+
+    assert await plan(reads, wanted) == replace(before, segment=healed)
+    assert reads.indexes.behind == 1
+
+
+async def test_a_fetch_past_a_segments_last_batch_finds_the_new_copy_of_the_next(reads):
+    await reads.put(batch(0), end_offset=9)
+    lost = await put(reads, 1)
+    _, records = await reads.fetch(5)
+    healed = await put(reads, 1)
+    await reads.delete(lost)
+
+    found, again = await reads.fetch(5)
+
+    assert (found.segment, again) == (healed, records)

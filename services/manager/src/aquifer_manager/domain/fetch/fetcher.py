@@ -189,7 +189,9 @@ class FetchService:
             plan = found
             if not await self._is_gap(request, plan):
                 break
-            plan = await self._following(request, _last_offset(request, segment, plan) + 1)
+            plan = await self._following(
+                request, _last_offset(request, segment, plan) + 1, fresh=fresh
+            )
         if plan is None:
             raise _not_remote(request, fresh=fresh)
         yield plan
@@ -215,24 +217,23 @@ class FetchService:
                     yield piece
 
     async def _plan(self, request: FetchRequest) -> FetchPlan:
-        fresh = request.fresh
         try:
-            plan = await self._plan_once(request, fresh=fresh)
+            plan = await self._plan_once(request)
         except RemoteResourceNotFoundError:
-            # The index's segment was deleted concurrently; metadata may have another copy.
-            fresh = True
-            plan = await self._plan_once(request, fresh=True)
+            # A cache or the remote index named a deleted segment; metadata may have another copy.
+            request = replace(request, fresh=True)
+            plan = await self._plan_once(request)
         if plan is None:
-            raise _not_remote(request, fresh=fresh)
+            raise _not_remote(request, fresh=request.fresh)
         return plan
 
-    async def _plan_once(self, request: FetchRequest, *, fresh: bool) -> FetchPlan | None:
+    async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
         # With a quota, every read must go through the manager.
         if request.reach_bytes > 0 and not self._quota.is_limited:
             run = await self._runs.find(request)
             if run is not None:
                 return await self._plan_of_run(request, run)
-        return await self._plan_at(request, request.leader_epoch, request.fetch_offset, fresh=fresh)
+        return await self._plan_one_read(request)
 
     async def _plan_of_run(self, request: FetchRequest, run: SegmentRun) -> FetchPlan | None:
         """A plan for more than one read, unless each read has to find its own aborted transactions."""
@@ -250,11 +251,11 @@ class FetchService:
             return await self._with_aborted(request, plan)
         return replace(plan, reusable=True, following=tuple(following))
 
-    async def _plan_at(
-        self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
-    ) -> FetchPlan | None:
-        """The complete plan for an offset; None if no remote segment holds it."""
-        plan = await self._located(request, leader_epoch, offset, fresh=fresh)
+    async def _plan_one_read(self, request: FetchRequest) -> FetchPlan | None:
+        """None if no remote segment holds the offset."""
+        plan = await self._located(
+            request, request.leader_epoch, request.fetch_offset, fresh=request.fresh
+        )
         if plan is None or plan.segment is None:
             return None
         # The two are independent.
@@ -291,10 +292,10 @@ class FetchService:
         )
         return replace(plan, aborted=aborted)
 
-    async def _following(self, request: FetchRequest, offset: int) -> FetchPlan:
+    async def _following(self, request: FetchRequest, offset: int, *, fresh: bool) -> FetchPlan:
         """The plan that continues at an offset, after a gap at the end of a segment."""
         epoch = request.epochs().epoch_for_offset(offset)
-        plan = None if epoch is None else await self._located(request, epoch, offset)
+        plan = None if epoch is None else await self._located(request, epoch, offset, fresh=fresh)
         if plan is None and epoch is not None and offset < (request.local_log_start_offset or 0):
             # The broker would continue in its local log, and skip the segments in between.
             raise _not_remote(
