@@ -417,7 +417,7 @@ def _rewind_tail(history, value):
     history.consumed[:] = [each for each in history.consumed if each[1] < value]
 
 
-def send_offset(producer, offset, group):
+def send_offset(producer, offset, group, timeout_s=30):
     """Enforces the timeout, which librdkafka does not do while it waits for the group coordinator.
 
     It also keeps waiting for a coordinator that has stopped, so a missing broker ends the wait early.
@@ -426,12 +426,12 @@ def send_offset(producer, offset, group):
 
     def send():
         try:
-            outcome.set_result(producer.send_offsets_to_transaction([offset], group, 30))
+            outcome.set_result(producer.send_offsets_to_transaction([offset], group, timeout_s))
         except Exception as error:
             outcome.set_exception(error)
 
     threading.Thread(target=send, daemon=True).start()
-    deadline = time.monotonic() + 35
+    deadline = time.monotonic() + timeout_s + 5
     while not wait([outcome], 5).done:
         if time.monotonic() > deadline or _lacks_a_broker(producer):
             raise KafkaException(KafkaError(KafkaError._TIMED_OUT))

@@ -141,6 +141,7 @@ class Applications:
             producer,
             TopicPartition(INPUT, 0, message.offset() + 1),
             consumer.consumer_group_metadata(),
+            _CALL_S,
         )
         if producer.flush(_CALL_S):
             raise TimeoutError("not acknowledged")
