@@ -1,6 +1,7 @@
 """JSON output of the commands. Field names are stable and include units; null means none or unknown."""
 
 from collections.abc import Iterable
+from functools import cache
 from typing import Any
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
@@ -216,6 +217,7 @@ def remote_totals(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> t
     return len(sizes), sum(sizes)
 
 
+@cache
 def enum_name(enum: Any, number: int, prefix: str) -> str:
     """Name of a protobuf enum value without its prefix, or its number if unknown."""
     known = dict(zip(enum.values(), enum.keys(), strict=True))

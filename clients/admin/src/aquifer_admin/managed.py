@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import aclosing
+from typing import NamedTuple
 
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
@@ -14,36 +15,59 @@ from aquifer_admin.connection import Peer, Role, Session
 from aquifer_admin.documents import Document
 
 
+class Listing(NamedTuple):
+    """`total` also counts the partitions that have no row."""
+
+    rows: list[Document]
+    total: int
+
+
+class _Listed(NamedTuple):
+    key: tuple[str, int]
+    rank: tuple[int, bool]
+    row: Document | None
+
+
 async def read_partitions(
     session: Session, topic: str, managers: Sequence[Peer] | None = None
 ) -> list[Document]:
     """State of all partitions of all managers, or of some, each partition once."""
     peers = session.replicas(Role.MANAGER) if managers is None else managers
-    listings = await in_parallel(_read_listing(peer, topic) for peer in peers)
+    return (await _read_all(peers, manager_pb2.ListPartitionsRequest(topic=topic))).rows
+
+
+async def read_briefly(session: Session) -> Listing:
+    """Only partitions with a pause, copy lag or a failing task are sure to have a row."""
+    return await _read_all(
+        session.replicas(Role.MANAGER), manager_pb2.ListPartitionsRequest(brief=True)
+    )
+
+
+async def _read_all(peers: Sequence[Peer], request: manager_pb2.ListPartitionsRequest) -> Listing:
     # A partition that moved may still be listed by its old manager; the leader's manager takes
     # precedence.
-    best: dict[tuple[str, int], Document] = {}
-    for row in (row for listing in listings for row in listing):
-        key = (row["topic_id"], row["partition"])
-        known = best.get(key)
-        if known is None or _rank(row) > _rank(known):
-            best[key] = row
-    return sorted(best.values(), key=lambda row: (row["topic"], row["partition"]))
+    best: dict[tuple[str, int], _Listed] = {}
+    for listing in await in_parallel(_read_one(peer, request) for peer in peers):
+        for each in listing:
+            if each.rank > best.setdefault(each.key, each).rank:
+                best[each.key] = each
+    rows = (each.row for each in best.values() if each.row)
+    return Listing(sorted(rows, key=lambda row: (row["topic"], row["partition"])), len(best))
 
 
-def _rank(row: Document) -> tuple[int, bool]:
-    return (row["leader_epoch"], row["leader"])
-
-
-async def _read_listing(peer: Peer, topic: str) -> list[Document]:
-    stub = RemoteLogManagerServiceStub(peer.channel)
-    request = manager_pb2.ListPartitionsRequest(topic=topic)
+async def _read_one(peer: Peer, request: manager_pb2.ListPartitionsRequest) -> list[_Listed]:
+    stub, found = RemoteLogManagerServiceStub(peer.channel), list[_Listed]()
     async with aclosing(peer.read(stub.ListPartitions, request)) as pages:
-        return [
-            documents.partition_state(state, peer.address)
-            async for page in pages
-            for state in page.partitions
-        ]
+        async for page in pages:
+            found += (
+                _Listed((each.topic_id, each.partition), (each.leader_epoch, each.leader), None)
+                for each in page.up_to_date
+            )
+            for state in page.partitions:
+                row = documents.partition_state(state, peer.address)
+                key = row["topic_id"], row["partition"]
+                found.append(_Listed(key, (state.leader_epoch, state.leader), row))
+    return found
 
 
 async def managers_of(

@@ -34,7 +34,7 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
 )
 from aquifer_admin.health.tiering import read_wal_findings, tiering_findings, tiering_totals
-from aquifer_admin.managed import read_partitions
+from aquifer_admin.managed import read_briefly
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.recovery.expiration import is_paused
 
@@ -118,11 +118,13 @@ async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, heal
 
 async def _tiering(session: Session) -> tuple[Document, Iterable[Finding]]:
     try:
-        rows = await read_partitions(session, "")
+        rows, total = await read_briefly(session)
     except AquiferError as error:
         # Unknown, which is not the same as zero lag.
-        return dict.fromkeys(tiering_totals([])), [failed_check("partitions", Role.MANAGER, error)]
-    return tiering_totals(rows), tiering_findings(rows)
+        return dict.fromkeys(tiering_totals([], 0)), [
+            failed_check("partitions", Role.MANAGER, error)
+        ]
+    return tiering_totals(rows, total), tiering_findings(rows)
 
 
 def _totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:

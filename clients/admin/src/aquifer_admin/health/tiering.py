@@ -23,10 +23,10 @@ _OVERDUE_MS: Final = 3_600_000
 _USUAL_PINS: Final = (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED, PinReason.TOPIC_DELETING)
 
 
-def tiering_totals(rows: Sequence[Document]) -> Document:
-    """Sums the managers' partitions."""
+def tiering_totals(rows: Sequence[Document], total: int) -> Document:
+    """Sums a `Listing` of the managers' partitions."""
     return {
-        "managed_partitions": len(rows),
+        "managed_partitions": total,
         "paused_partitions": sum(row["paused"] for row in rows),
         "failing_partitions": sum(row["last_error_reason"] is not None for row in rows),
         "copy_lag_bytes": sum(row["copy_lag_bytes"] for row in rows),

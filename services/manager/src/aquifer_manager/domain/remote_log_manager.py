@@ -241,6 +241,18 @@ class RemoteLogManager:
         """Lazily yields the last observed state of all partitions, or of one topic's."""
         return map(self._view, self._registry.partitions(topic))
 
+    def list_briefly(self, topic: str) -> tuple[list[RegisteredPartition], Iterator[PartitionView]]:
+        """The partitions without a pause, copy lag or failing task, and lazily the state of the others."""
+        failing, now_ms = self._scheduler.failing_partitions(), self._clock.now_ms()
+        up_to_date, others = [], []
+        for each in self._registry.partitions(topic):
+            tip = each.topic_id_partition
+            if tip in failing or self._pauses.holds(tip) or lag_of(each, now_ms).segments:
+                others.append(each)
+            else:
+                up_to_date.append(each)
+        return up_to_date, map(self._view, others)
+
     def lag_by_topic(self) -> dict[str, CopyLag]:
         """Total lag of the leader partitions per topic, with the maximum age."""
         now_ms = self._clock.now_ms()

@@ -164,7 +164,13 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
         del context
-        for page in messages.view_pages(self._manager.list_partitions(request.topic)):
+        if request.brief:
+            up_to_date, views = self._manager.list_briefly(request.topic)
+            for response in messages.up_to_date_pages(up_to_date):
+                yield response
+        else:
+            views = self._manager.list_partitions(request.topic)
+        for page in messages.view_pages(views):
             yield pb.ListPartitionsResponse(partitions=page)
 
     async def WatchPartitions(

@@ -1,6 +1,6 @@
 """Domain values of the manager <-> messages of `aquifer.manager.v1`."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 from typing import Final, Protocol
@@ -15,10 +15,12 @@ from aquifer_rpc.convert.manager import topic_config_to_pb
 
 from aquifer_manager.domain.fetch.offset_for_timestamp import FoundOffset, TimestampQuery
 from aquifer_manager.domain.fetch.plan import FetchRequest
+from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.view import PartitionView
 from aquifer_manager.domain.scheduling.tasks import TaskAction, TaskState, TaskType
 
 _PARTITIONS_A_MESSAGE: Final = 500
+_UP_TO_DATE_A_MESSAGE: Final = 10_000
 
 
 class _OfPartition(Protocol):
@@ -144,6 +146,22 @@ def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionStat
     """Lazily yields messages of at most 500 views."""
     left = map(view_to_pb, views)
     while page := list(islice(left, _PARTITIONS_A_MESSAGE)):
+        yield page
+
+
+def up_to_date_pages(
+    partitions: Sequence[RegisteredPartition],
+) -> Iterator[pb.ListPartitionsResponse]:
+    """Large ones, because on a busy manager each message waits for a turn of the event loop."""
+    for start in range(0, len(partitions), _UP_TO_DATE_A_MESSAGE):
+        page = pb.ListPartitionsResponse()
+        for each in partitions[start : start + _UP_TO_DATE_A_MESSAGE]:
+            page.up_to_date.add(
+                topic_id=str(each.topic_id_partition.topic_id),
+                partition=each.topic_id_partition.partition,
+                leader_epoch=each.leader_epoch,
+                leader=each.leader_broker_id is not None,
+            )
         yield page
 
 

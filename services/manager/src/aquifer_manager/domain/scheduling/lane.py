@@ -161,6 +161,9 @@ class TaskLane:
     def states(self) -> list[TaskState]:
         return [state for key in list(self._entries) if (state := self.state(key)) is not None]
 
+    def failing(self) -> list[TaskKey]:
+        return [key for key, entry in self._entries.items() if entry.last_error_reason]
+
     def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:
         """A bounded list of the earliest tasks due within the given time."""
         until_s = self._clock.monotonic_s() + horizon_s

@@ -129,6 +129,9 @@ class Scheduler:
     def all_states(self) -> list[TaskState]:
         return [state for lane in self._lanes.values() for state in lane.states()]
 
+    def failing_partitions(self) -> set[TopicIdPartition]:
+        return {key.topic_id_partition for lane in self._lanes.values() for key in lane.failing()}
+
     def resumed(self, partitions: Iterable[TopicIdPartition]) -> None:
         """Triggers the tasks that became due while their partitions were paused."""
         self.due_now(TaskKey(tip, kind) for tip in partitions for kind in _PAUSABLE)
