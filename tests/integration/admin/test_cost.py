@@ -4,10 +4,10 @@ import re
 import uuid
 
 import psycopg
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.connection import ConnectionOptions, Role, Session
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.costs import sources
 from aquifer_admin.costs.extents import Extent, read_extents
+from aquifer_admin.services.connection import ConnectionOptions, Role, Session
 from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand

@@ -3,10 +3,10 @@
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_admin.cluster import read_snapshot
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.commands.brokers import drain
-from aquifer_admin.connection import ConnectionOptions, Session
 from aquifer_admin.moves import execution
+from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE
 from aquifer_core.errors import DeadlineExceededError, UnavailableError

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from aquifer_admin.render import as_time
+from aquifer_admin.output.values import as_time
 from fixtures.polling import eventually
 from fixtures.stack.admin_suite import AdminSuite
 

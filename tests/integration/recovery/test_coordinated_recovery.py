@@ -4,7 +4,7 @@ from functools import partial
 
 import builders
 import pytest
-from aquifer_admin.connection import Role
+from aquifer_admin.services.connection import Role
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.node import bootstrap

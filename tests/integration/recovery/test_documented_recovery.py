@@ -8,7 +8,7 @@ import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_admin.connection import Role
+from aquifer_admin.services.connection import Role
 from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidConfigurationError

@@ -7,7 +7,7 @@ import shutil
 import builders
 import psycopg
 import pytest
-from aquifer_admin.connection import Role
+from aquifer_admin.services.connection import Role
 from confluent_kafka import KafkaError, Producer
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import in_thread

@@ -6,10 +6,10 @@ import builders
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
-from aquifer_admin.connection import Role
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal import writer
+from aquifer_admin.services.connection import Role
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError

@@ -6,8 +6,8 @@ import random
 import uuid
 
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
-from aquifer_admin.connection import Role
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from aquifer_admin.services.connection import Role
 from fixtures.clients.kafka_quotas import describe_quotas, set_quota
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually

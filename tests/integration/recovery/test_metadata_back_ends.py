@@ -13,7 +13,7 @@ from aquifer.metadata.v1.metadata_topic_record_pb2 import (
 )
 from aquifer.metadata.v1.metadata_topic_service_pb2 import BeginMetadataExportRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_admin.connection import Role
+from aquifer_admin.services.connection import Role
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from aquifer_admin.connection import Role
 from aquifer_admin.recovery.cluster_restore import describe_recovery
+from aquifer_admin.services.connection import Role
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
 from aquifer_manager.adapters import manifest_writer

@@ -6,8 +6,8 @@ import uuid
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
-from aquifer_admin.connection import Role
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from aquifer_admin.services.connection import Role
 from fixtures.stack.recoverable_cluster import RecoverableCluster
 
 TOPIC_ID = str(uuid.UUID(int=100))

@@ -7,8 +7,8 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer_admin import documents
 from aquifer_admin.commands.why import explanation
+from aquifer_admin.output import documents
 
 _PARTITION = partition_pb2.TopicIdPartition(topic_id="A" * 22, topic="orders", partition=3)
 _SEGMENT = segment_pb2.RemoteLogSegmentMetadata(

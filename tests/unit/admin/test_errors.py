@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_admin import cli
-from aquifer_admin.connection import ConnectionOptions, Role, Session, cause
+from aquifer_admin.services.connection import ConnectionOptions, Role, Session, cause
 from aquifer_core.errors import (
     DeadlineExceededError,
     ErrorReason,

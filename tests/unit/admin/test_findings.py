@@ -1,9 +1,9 @@
 """Findings that the tests on a cluster do not provoke."""
 
-from aquifer_admin.health.output import finding_documents
 from aquifer_admin.health.replicas import move_findings, replica_findings
 from aquifer_admin.health.tiering import tiering_findings, wal_findings
 from aquifer_admin.moves.progress import MoveInProgress
+from aquifer_admin.terminal.findings import finding_documents
 from aquifer_core.health.findings import errors_first
 
 ROW = {"topic": "t", "partition": 3}

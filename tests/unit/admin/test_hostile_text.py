@@ -4,7 +4,7 @@ import json
 
 import pytest
 from aquifer_admin import cli
-from aquifer_admin.render import Column, Report, details, emit, stacked, table
+from aquifer_admin.terminal.render import Column, Report, details, emit, stacked, table
 from rich.cells import cell_len
 from rich.table import Table
 from rich.text import Text

@@ -5,7 +5,7 @@ import gc
 import warnings
 
 import pytest
-from aquifer_admin.cluster import in_parallel
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_core.errors import UnavailableError
 
 

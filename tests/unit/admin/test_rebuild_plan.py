@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer_admin.rebuild_plan import (
+from aquifer_admin.recovery.rebuild_plan import (
     ABANDONED_AFTER_MS,
     FINISHED,
     STARTED,

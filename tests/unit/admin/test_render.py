@@ -5,20 +5,18 @@ import json
 from typing import Any
 
 import pytest
-from aquifer_admin import documents
-from aquifer_admin.render import (
+from aquifer_admin.output import documents
+from aquifer_admin.output.values import as_text, as_time
+from aquifer_admin.terminal.render import (
     Column,
     Report,
-    as_bytes,
-    as_duration,
-    as_text,
-    as_time,
     details,
     emit,
     progress_by_bytes,
     stacked,
     table,
 )
+from aquifer_core.text.amounts import as_bytes, as_duration
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.console import Console

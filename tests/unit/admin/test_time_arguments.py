@@ -2,7 +2,7 @@
 
 import pytest
 import typer
-from aquifer_admin.moments import moment_ms
+from aquifer_admin.terminal.moments import moment_ms
 
 
 @pytest.mark.parametrize(

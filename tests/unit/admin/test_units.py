@@ -2,7 +2,7 @@
 
 import pytest
 import typer
-from aquifer_admin.units import (
+from aquifer_admin.terminal.units import (
     bytes_per_second,
     duration_ms,
     seconds,

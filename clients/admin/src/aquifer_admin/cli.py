@@ -8,10 +8,10 @@ import typer
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 
+from aquifer_admin import serve_console as console
 from aquifer_admin.commands import (
     access,
     brokers,
-    console,
     consume,
     cost,
     groups,
@@ -29,7 +29,7 @@ from aquifer_admin.commands import (
     wal,
     why,
 )
-from aquifer_admin.render import OutputError, print_error
+from aquifer_admin.terminal.render import OutputError, print_error
 
 app = typer.Typer(
     name="aquifer",

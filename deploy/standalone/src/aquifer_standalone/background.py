@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from aquifer_admin.console import EscapingConsole
+from aquifer_admin.terminal.escaping import EscapingConsole
 from aquifer_core.errors import PreconditionError, UnavailableError
 from rich.table import Column, Table
 

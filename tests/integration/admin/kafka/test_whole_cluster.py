@@ -2,9 +2,9 @@
 
 import json
 
-from aquifer_admin.cluster import find_topic
-from aquifer_admin.connection import ConnectionOptions, Role, Session
+from aquifer_admin.cluster.lookup import find_topic
 from aquifer_admin.kafka.positions import topic_positions
+from aquifer_admin.services.connection import ConnectionOptions, Role, Session
 from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.wire_transactions import WireProducer
 from fixtures.polling import eventually

@@ -7,7 +7,7 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_admin.commands.status import status
-from aquifer_admin.connection import ConnectionOptions, Session
+from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_core.errors import DeadlineExceededError
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server

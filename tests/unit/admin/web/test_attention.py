@@ -1,7 +1,7 @@
 """The overview shows the findings of `aquifer status`, and an outage only once."""
 
-from aquifer_admin.connection import Role
 from aquifer_admin.health.reader import Health
+from aquifer_admin.services.connection import Role
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.queries import Service
 from aquifer_core.health.findings import FindingCode

@@ -6,9 +6,9 @@ import typer
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.render import Report
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Report
 
 app = typer.Typer(help="Confirm restored ACLs and SCRAM users.", no_args_is_help=True)
 

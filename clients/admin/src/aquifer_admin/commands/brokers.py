@@ -8,19 +8,20 @@ import typer
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.moves import operation
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.moves.execution import mark_drained
 from aquifer_admin.moves.load import BrokerLoad, drained_brokers, read_broker_loads
 from aquifer_admin.moves.plan import Goal
 from aquifer_admin.moves.proposal import propose
-from aquifer_admin.moves.views import counted
-from aquifer_admin.render import Column, Report, as_bytes, stacked, table
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal import move_operation as operation
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 app = typer.Typer(help="List brokers with their load, and retire them.", no_args_is_help=True)
 

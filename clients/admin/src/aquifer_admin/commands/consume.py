@@ -14,13 +14,14 @@ from aquifer_core.errors import (
 )
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.bounds import MAX_INT32, MAX_INT64
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
 from aquifer_admin.kafka.cluster import LATEST, KafkaCluster, connect, group_subject
 from aquifer_admin.kafka.consuming import Reader, Start, find_ranges
 from aquifer_admin.kafka.groups import SHARE, Group, new_group, read_groups, write_offsets
-from aquifer_admin.kafka.options import (
+from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.kafka_options import (
     BootstrapOption,
     ConfigOption,
     PropertyOption,
@@ -28,10 +29,9 @@ from aquifer_admin.kafka.options import (
     at_most_one,
     separator_bytes,
 )
-from aquifer_admin.kafka.printing import RecordFormat, RecordPrinter
-from aquifer_admin.kafka.settings import ClientSettings
-from aquifer_admin.moments import moment_ms
-from aquifer_admin.render import Report, print_error, progress_by_count
+from aquifer_admin.terminal.moments import moment_ms
+from aquifer_admin.terminal.records import RecordFormat, RecordPrinter
+from aquifer_admin.terminal.render import Report, print_error, progress_by_count
 
 _COMMIT_S: Final = 2.0
 

@@ -7,26 +7,18 @@ from typing import Annotated, Final
 
 import typer
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.text import Text
 
-from aquifer_admin.cluster import topic_in
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
+from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.costs.extents import read_extents
 from aquifer_admin.costs.model import Assumptions, Bill, Costs, TopicCost, estimate_costs
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
-from aquifer_admin.documents import Document
-from aquifer_admin.render import (
-    Column,
-    Report,
-    as_bytes,
-    as_count,
-    as_duration,
-    as_money,
-    sentences,
-    stacked,
-    table,
-)
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_count, as_money
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, sentences, stacked, table
 
 _MOST_ASSUMED: Final = 10_000
 

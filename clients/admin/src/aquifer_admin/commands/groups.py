@@ -10,10 +10,6 @@ import typer
 from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
 from rich.console import RenderableType
 
-from aquifer_admin.bounds import MAX_INT32, MAX_INT64
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
-from aquifer_admin.documents import Document
 from aquifer_admin.kafka.cluster import (
     EARLIEST,
     LATEST,
@@ -35,11 +31,20 @@ from aquifer_admin.kafka.groups import (
     total_lag,
     write_offsets,
 )
-from aquifer_admin.kafka.options import BootstrapOption, ConfigOption, PropertyOption, at_most_one
 from aquifer_admin.kafka.resets import Reset, Target, plan_reset
 from aquifer_admin.kafka.settings import ClientSettings
-from aquifer_admin.moments import moment_ms
-from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.kafka_options import (
+    BootstrapOption,
+    ConfigOption,
+    PropertyOption,
+    at_most_one,
+)
+from aquifer_admin.terminal.moments import moment_ms
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
 
 app = typer.Typer(help="List and describe groups, and reset their offsets.", no_args_is_help=True)
 

@@ -9,13 +9,13 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import PreconditionError
 
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
-from aquifer_admin.rewrapping import rewrap_segments
-from aquifer_admin.topic_lookup import stored_segments
-from aquifer_admin.wal_files import rewrap_wal
+from aquifer_admin.cluster.topic_lookup import stored_segments
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.rewrapping import rewrap_segments
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.wal.files import rewrap_wal
 
 app = typer.Typer(help="Find and retire encryption keys.", no_args_is_help=True)
 

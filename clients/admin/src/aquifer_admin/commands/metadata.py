@@ -10,20 +10,16 @@ import typer
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.health.findings import Finding
+from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc.request_context import despite_outdated_database
 from rich.progress import Progress
 
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import in_parallel, read_snapshot, topic_in
-from aquifer_admin.command import command
+from aquifer_admin.cluster.lookup import in_parallel, read_snapshot, topic_in
 from aquifer_admin.commands import metadata_topic
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
 from aquifer_admin.health.audit import audit_database
-from aquifer_admin.health.output import finding_documents, finding_lines
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
-from aquifer_admin.rebuild_plan import Action, PartitionKey, PlannedSegment, by_partition, find_gaps
-from aquifer_admin.rebuilding import Holdings, apply, plan, read_holdings
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_time
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import (
     ClusterRestore,
@@ -34,16 +30,19 @@ from aquifer_admin.recovery.database import complete_segment_rebuild
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
 from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
-from aquifer_admin.render import (
-    Column,
-    Report,
-    as_bytes,
-    as_time,
-    details,
-    progress_by_count,
-    stacked,
-    table,
+from aquifer_admin.recovery.rebuild_plan import (
+    Action,
+    PartitionKey,
+    PlannedSegment,
+    by_partition,
+    find_gaps,
 )
+from aquifer_admin.recovery.rebuilding import Holdings, apply, plan, read_holdings
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.render import Column, Report, details, progress_by_count, stacked, table
 
 app = typer.Typer(
     help="Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",

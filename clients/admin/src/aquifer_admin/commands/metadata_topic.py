@@ -10,14 +10,8 @@ from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from rich.progress import Progress
 
-from aquifer_admin.bounds import MAX_REPLICAS
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.health.audit import audit_database
-from aquifer_admin.health.output import with_audit
-from aquifer_admin.metadata_topic.blocking import in_thread
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
     Action,
@@ -42,7 +36,13 @@ from aquifer_admin.metadata_topic.service import (
     write_moves,
 )
 from aquifer_admin.metadata_topic.topic import MetadataTopic
-from aquifer_admin.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.blocking import in_thread
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.bounds import MAX_REPLICAS
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import with_audit
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
 
 if TYPE_CHECKING:
     from aquifer_admin.metadata_topic.node_cluster import ClusterMove

@@ -6,17 +6,18 @@ from typing import Annotated
 import typer
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer_core.text.amounts import as_bytes, as_duration
 
-from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import find_partition
-from aquifer_admin.command import command
+from aquifer_admin.cluster.lookup import find_partition
+from aquifer_admin.cluster.managed import find_manager, read_partitions
+from aquifer_admin.cluster.topic_lookup import TopicIdOption
 from aquifer_admin.commands import pauses
-from aquifer_admin.connection import Session
-from aquifer_admin.managed import find_manager, read_partitions
-from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
-from aquifer_admin.topic_lookup import TopicIdOption
-from aquifer_admin.units import seconds
+from aquifer_admin.output import documents
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.units import seconds
 
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
 

@@ -15,15 +15,16 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
-from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import find_topic, in_parallel, partitions_of
-from aquifer_admin.command import command
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.managed import read_partitions
-from aquifer_admin.render import Column, Report, as_time, stacked, table
-from aquifer_admin.topic_lookup import TopicIdOption
+from aquifer_admin.cluster.lookup import find_topic, in_parallel, partitions_of
+from aquifer_admin.cluster.managed import read_partitions
+from aquifer_admin.cluster.topic_lookup import TopicIdOption
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_time
+from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 _SWITCHED = (
     Column(key="topic", header="TOPIC"),

@@ -13,16 +13,20 @@ from typing import Annotated, Final
 
 import typer
 from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
-from aquifer_admin.documents import Document
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.lines import RAW, LineFormat, LineParser
-from aquifer_admin.kafka.options import (
+from aquifer_admin.kafka.producing import DEFAULT_BATCH_BYTES, Sender
+from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.blocking import in_thread
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.kafka_options import (
     BootstrapOption,
     ConfigOption,
     PropertyOption,
@@ -30,13 +34,9 @@ from aquifer_admin.kafka.options import (
     at_most_one,
     separator_bytes,
 )
-from aquifer_admin.kafka.producing import DEFAULT_BATCH_BYTES, Sender
-from aquifer_admin.kafka.settings import ClientSettings
-from aquifer_admin.metadata_topic.blocking import in_thread
-from aquifer_admin.render import (
+from aquifer_admin.terminal.render import (
     Column,
     Report,
-    as_bytes,
     print_error,
     progress_by_bytes,
     stacked,

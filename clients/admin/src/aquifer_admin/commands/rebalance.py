@@ -6,15 +6,15 @@ import typer
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.config.topic import is_coordinated
 
-from aquifer_admin.cluster import read_snapshot, topic_in
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.moves import operation
+from aquifer_admin.cluster.lookup import read_snapshot, topic_in
 from aquifer_admin.moves.load import drained_brokers
 from aquifer_admin.moves.min_insync import read_min_insync_replicas
 from aquifer_admin.moves.plan import Goal
 from aquifer_admin.moves.proposal import propose
-from aquifer_admin.render import Report
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal import move_operation as operation
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Report
 
 
 def add_to(app: typer.Typer) -> None:

@@ -11,21 +11,22 @@ from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogMana
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.config.topic import may_have_placeholders
 from aquifer_core.health.audit import accept_command
+from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc.convert import tip_from_pb
 
-from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import find_topic, partitions_of, read_snapshot
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.health.output import finding_documents, finding_lines
-from aquifer_admin.in_turn import in_turn
-from aquifer_admin.losses import TopicLosses
-from aquifer_admin.managed import managers_of
-from aquifer_admin.render import Column, Report, as_bytes, stacked, table
-from aquifer_admin.segment_lookup import deleted_partition
-from aquifer_admin.units import seconds
+from aquifer_admin.cluster.lookup import find_topic, partitions_of, read_snapshot
+from aquifer_admin.cluster.managed import managers_of
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.recovery.losses import TopicLosses
+from aquifer_admin.segments.lookup import deleted_partition
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.in_turn import in_turn
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.units import seconds
 
 _FINDING = (
     Column(key="partition", header="PARTITION", justify="right"),

@@ -9,17 +9,14 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import read_segments_of_all
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.moments import moment_ms
-from aquifer_admin.render import Column, Report, as_bytes, as_time, details, stacked, table
-from aquifer_admin.rewrapping import rewrap_segments
-from aquifer_admin.segment_lookup import (
+from aquifer_admin.cluster.lookup import read_segments_of_all
+from aquifer_admin.cluster.topic_lookup import TopicIdOption, locate_partitions
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_time
+from aquifer_admin.segments.lookup import (
     FINISHED,
     check_id,
     deleted_partition,
@@ -28,10 +25,15 @@ from aquifer_admin.segment_lookup import (
     partitions_to_search,
     unknown_segment,
 )
-from aquifer_admin.topic_lookup import TopicIdOption, locate_partitions
-from aquifer_admin.units import size_up_to
-from aquifer_admin.verification import verify_segments
-from aquifer_admin.warming import warm_segments
+from aquifer_admin.segments.rewrapping import rewrap_segments
+from aquifer_admin.segments.verification import verify_segments
+from aquifer_admin.segments.warming import warm_segments
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.moments import moment_ms
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.units import size_up_to
 
 app = typer.Typer(
     help="List, describe, verify, rewrap and warm remote segments.", no_args_is_help=True

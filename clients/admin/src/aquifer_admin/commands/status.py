@@ -5,15 +5,16 @@ from dataclasses import asdict
 
 import typer
 from aquifer_core.health.findings import FindingCode
+from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
-from aquifer_admin.documents import Document
-from aquifer_admin.health.output import finding_documents, finding_lines
 from aquifer_admin.health.reader import Health, read_health
-from aquifer_admin.moves.views import as_throttle, moving_tables
-from aquifer_admin.render import Column, Report, as_bytes, as_duration, details, stacked, table
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.move_tables import as_throttle, moving_tables
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table
 
 _STATE = Column(key="state", header="STATE", bad=lambda state: state != "serving")
 _SERVICE = (

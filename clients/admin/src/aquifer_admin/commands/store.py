@@ -8,13 +8,14 @@ from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_word
 
-from aquifer_admin import documents
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, Report, as_duration, progress_by_count, table
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
 
 app = typer.Typer(help="Check, adopt or share the object store.", no_args_is_help=True)
 

@@ -12,21 +12,23 @@ from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import FindingCode
+from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import escaped
 
-from aquifer_admin import documents
-from aquifer_admin.bounds import MAX_INT32, MAX_REPLICAS
-from aquifer_admin.cluster import find_topic, read_snapshot, require_unambiguous
-from aquifer_admin.command import command
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.cluster.lookup import find_topic, read_snapshot, require_unambiguous
+from aquifer_admin.cluster.topic_lookup import TopicIdOption
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
-from aquifer_admin.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.health.audit import read_audit
-from aquifer_admin.health.output import with_audit
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import REMOTE_STORAGE_ENABLE, Document
+from aquifer_admin.output.values import as_configs
 from aquifer_admin.recovery.cluster_restore import await_newer_manifest, describe_recovery
-from aquifer_admin.render import Column, Report, as_bytes, as_configs, details, stacked, table
-from aquifer_admin.topic_lookup import TopicIdOption
-from aquifer_admin.units import topic_config_value
+from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import with_audit
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.units import topic_config_value
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 

@@ -7,12 +7,12 @@ from aquifer.broker.v1.broker_log_service_pb2 import EndHangingTransactionsReque
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 
-from aquifer_admin.bounds import MAX_INT32
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, Report, stacked, table
+from aquifer_admin.cluster.lookup import read_snapshot
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 app = typer.Typer(
     help="End the hanging transactions that `aquifer status` reports.", no_args_is_help=True

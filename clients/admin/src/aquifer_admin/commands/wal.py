@@ -8,23 +8,16 @@ import typer
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.text.amounts import as_bytes, as_duration
 
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.coordinated.epochs import DELETABLE, PINNED, Epoch, read_coordinated_wal
-from aquifer_admin.documents import Document
-from aquifer_admin.render import (
-    Column,
-    Report,
-    as_bytes,
-    as_duration,
-    as_text,
-    details,
-    stacked,
-    table,
-)
-from aquifer_admin.wal_files import describe_wal, recorded_files
-from aquifer_admin.wal_pins import WAITING_FOR, pin_document, read_leader_pins
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_text
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.wal.epochs import DELETABLE, PINNED, Epoch, read_coordinated_wal
+from aquifer_admin.wal.files import describe_wal, recorded_files
+from aquifer_admin.wal.pins import WAITING_FOR, pin_document, read_leader_pins
 
 _NAMED_PARTITIONS: Final = 4
 

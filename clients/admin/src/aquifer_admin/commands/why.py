@@ -5,18 +5,19 @@ from typing import Annotated
 
 import typer
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
+from aquifer_core.text.amounts import as_duration
 
-from aquifer_admin.bounds import MAX_INT32, MAX_INT64
-from aquifer_admin.cluster import find_topic, partitions_of
-from aquifer_admin.command import command
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.coordinated.journal import read_pins
-from aquifer_admin.documents import Document
-from aquifer_admin.explanations import explanation as explanation  # noqa: PLC0414
-from aquifer_admin.explanations import read_explanations
-from aquifer_admin.render import Column, Report, as_duration, progress_by_count, stacked, table
-from aquifer_admin.topic_lookup import TopicIdOption
-from aquifer_admin.wal_pins import pin_document
+from aquifer_admin.cluster.lookup import find_topic, partitions_of
+from aquifer_admin.cluster.topic_lookup import TopicIdOption
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.explanations import explanation as explanation  # noqa: PLC0414
+from aquifer_admin.segments.explanations import read_explanations
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.wal.journal import read_pins
+from aquifer_admin.wal.pins import pin_document
 
 _EXPLANATION = (
     Column(key="partition", header="PARTITION", justify="right"),

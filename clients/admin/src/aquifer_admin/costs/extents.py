@@ -17,14 +17,14 @@ from aquifer_core.config.topic import (
     may_have_placeholders,
 )
 
-from aquifer_admin.cluster import read_snapshot, topic_in
-from aquifer_admin.connection import Role, Session
+from aquifer_admin.cluster.lookup import read_snapshot, topic_in
 from aquifer_admin.costs.sources import (
     BrokerUsage,
     read_broker_usage,
     read_remote_usage,
     uses_metadata_topic,
 )
+from aquifer_admin.services.connection import Role, Session
 
 METADATA_TOPIC_NOTICE: Final = "Remote sizes need segment metadata in PostgreSQL."
 

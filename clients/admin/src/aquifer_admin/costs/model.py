@@ -9,9 +9,9 @@ from aquifer.broker.v1.broker_log_service_pb2 import WalLimits
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.runtime.clock import SystemClock
 
-from aquifer_admin.connection import Session
 from aquifer_admin.costs.extents import Extents, Kind, TopicExtents, read_extents
 from aquifer_admin.costs.prices import DEFAULT_PRICES, GIB, Prices
+from aquifer_admin.services.connection import Session
 
 MONTH_S: Final = 730 * 3600
 DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, segment_ms=600_000)

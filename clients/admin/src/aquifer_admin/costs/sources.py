@@ -14,8 +14,8 @@ from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicStat
 from aquifer_core.errors import AquiferError
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.cluster import partitions_of, read_remote_partitions, read_segments_of_all
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, read_segments_of_all
+from aquifer_admin.services.connection import Peer, Role, Session
 
 _FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 

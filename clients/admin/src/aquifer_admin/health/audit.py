@@ -16,9 +16,9 @@ from aquifer_rpc.audit_evidence import evidence_from_pb, gaps_by_partition
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
 
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.health.processes import failed_check
+from aquifer_admin.services.connection import Peer, Role, Session, is_unsupported
 
 _LISTING_S: Final = 300.0
 

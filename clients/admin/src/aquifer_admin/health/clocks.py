@@ -5,11 +5,11 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.runtime.checked_clock import CLOCK_TOLERANCE_MS
+from aquifer_core.text.amounts import as_duration
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.render import as_duration
+from aquifer_admin.services.connection import Peer, Role, Session, is_unsupported
 
 _REMEDY = "synchronize the clocks"
 

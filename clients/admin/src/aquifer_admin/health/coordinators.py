@@ -14,13 +14,13 @@ from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.journal.store import ShardInfo, Shards
+from aquifer_core.text.amounts import as_duration
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.coordinated.journal import read_shards
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import failed_check, probe
-from aquifer_admin.render import as_duration
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.wal.journal import read_shards
 
 _STALLED_MS: Final = 300_000
 _REBUILD: Final = "see `aquifer metadata rebuild`"

@@ -11,11 +11,11 @@ from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PEND
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.moves.views import counted
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.values import counted
 from aquifer_admin.recovery.cluster_restore import describe_recovery
 from aquifer_admin.recovery.expiration import is_paused
+from aquifer_admin.services.connection import Peer, Role, Session
 
 
 async def database_findings(

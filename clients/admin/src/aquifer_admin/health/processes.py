@@ -15,8 +15,8 @@ from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.client.calls import call_unary
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from aquifer_admin.connection import Peer, Role, Session, cause
-from aquifer_admin.documents import Document
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Peer, Role, Session, cause
 
 # A broker's overall status is NOT_SERVING while it catches up, although it is not down.
 _LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"

@@ -7,11 +7,11 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Session, is_unsupported
-from aquifer_admin.documents import Document
-from aquifer_admin.render import as_bytes
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Session, is_unsupported
 
 _MAX_LINES: Final = 20
 _CAP: Final = "diskless.wal.max.puts.per.second"

@@ -11,9 +11,8 @@ from aquifer_core.health.findings import Finding, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
 
-from aquifer_admin.cluster import in_parallel, read_snapshot
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import in_parallel, read_snapshot
+from aquifer_admin.cluster.managed import read_briefly
 from aquifer_admin.health.audit import Audit, read_audit
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
@@ -34,9 +33,10 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
 )
 from aquifer_admin.health.tiering import read_wal_findings, tiering_findings, tiering_totals
-from aquifer_admin.managed import read_briefly
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
+from aquifer_admin.output.documents import Document
 from aquifer_admin.recovery.expiration import is_paused
+from aquifer_admin.services.connection import Role, Session
 
 
 @dataclass(slots=True, kw_only=True)

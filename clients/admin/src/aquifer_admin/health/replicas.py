@@ -7,9 +7,9 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
 from aquifer_core.health.findings import Finding, FindingCode
 
-from aquifer_admin.documents import Document
 from aquifer_admin.moves.progress import MoveInProgress
-from aquifer_admin.moves.views import counted
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import counted
 
 
 def is_under_replicated(partition: pb.Partition) -> bool:

@@ -8,15 +8,15 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.wal import PinReason
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.amounts import as_duration
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.connection import Role, Session, is_unsupported
-from aquifer_admin.coordinated.journal import read_pins
-from aquifer_admin.documents import Document
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.moves.views import counted
-from aquifer_admin.render import as_duration
-from aquifer_admin.wal_pins import pin_document, read_leader_pins
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.wal.journal import read_pins
+from aquifer_admin.wal.pins import pin_document, read_leader_pins
 
 _OVERDUE_MS: Final = 3_600_000
 """As in the alerts AquiferCopyLagOld and AquiferWalFilesOld."""

@@ -29,10 +29,10 @@ from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
 from confluent_kafka import KafkaError
 
-from aquifer_admin.cluster import in_parallel, read_snapshot
-from aquifer_admin.connection import Role, Session
+from aquifer_admin.cluster.lookup import in_parallel, read_snapshot
 from aquifer_admin.kafka.failures import UnreachableError, extended, refusal, whole
 from aquifer_admin.kafka.settings import CLIENT_ID, Address, ClientSettings, Security, address_text
+from aquifer_admin.services.connection import Role, Session
 
 if TYPE_CHECKING:
     from aquifer_admin.kafka.wire import Connections

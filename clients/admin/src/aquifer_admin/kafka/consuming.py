@@ -20,7 +20,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Topic
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, Topic
 from aquifer_admin.kafka.failures import client_failure, whole
-from aquifer_admin.metadata_topic.blocking import in_thread
+from aquifer_admin.services.blocking import in_thread
 
 _RECORDS_AT_ONCE: Final = 1_000
 _WATCH_S: Final = 2.0

@@ -8,7 +8,7 @@ from typing import Any, Final
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from confluent_kafka import KafkaError
 
-from aquifer_admin.cluster import in_parallel
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.cluster import (
     EARLIEST,
     LATEST,

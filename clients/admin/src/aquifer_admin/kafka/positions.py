@@ -12,8 +12,8 @@ from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.services.connection import Peer
 
 _PAGE_SIZE: Final = 1_000
 

@@ -27,9 +27,9 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.cluster_convert import new_topic_to_pb
 
-from aquifer_admin.cluster import partitions_of, read_segments, read_snapshot
-from aquifer_admin.connection import Peer
+from aquifer_admin.cluster.lookup import partitions_of, read_segments, read_snapshot
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
+from aquifer_admin.services.connection import Peer
 
 
 class ClusterMove:

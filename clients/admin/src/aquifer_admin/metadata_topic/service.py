@@ -8,8 +8,7 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 
-from aquifer_admin.cluster import in_parallel, read_segments_of_all
-from aquifer_admin.connection import Peer
+from aquifer_admin.cluster.lookup import in_parallel, read_segments_of_all
 from aquifer_admin.metadata_topic.highest import EpochHighestOffset
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
@@ -19,6 +18,7 @@ from aquifer_admin.metadata_topic.moving import (
     SegmentKey,
     segment_key,
 )
+from aquifer_admin.services.connection import Peer
 
 _REASON = "imported from the metadata topic"
 

@@ -8,7 +8,7 @@ from aquifer_core.errors import AquiferError
 from aquifer_rpc.cluster_convert import topic_from_pb
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 
 async def read_topic_in_use(peer: Peer) -> TopicInfo | None:

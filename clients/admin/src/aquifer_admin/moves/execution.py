@@ -9,9 +9,9 @@ from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
+from aquifer_admin.services.connection import Peer, Role, Session
 
 _PARTITIONS_PER_CALL = 1_000
 _POLL_S = 1.0

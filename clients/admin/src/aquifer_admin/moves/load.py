@@ -9,8 +9,8 @@ from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import is_coordinated, is_true
 
-from aquifer_admin.connection import Session
 from aquifer_admin.moves.log_sizes import Replica, read_log_sizes, total_size
+from aquifer_admin.services.connection import Session
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

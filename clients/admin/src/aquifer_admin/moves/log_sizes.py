@@ -11,8 +11,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.config.topic import diskless_mode
 from aquifer_core.errors import AquiferError
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Session
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.services.connection import Session
 
 Replica: TypeAlias = tuple[str, int, int]
 """Topic, partition and broker id."""

@@ -9,8 +9,8 @@ from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.text.escaping import shell_word
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.services.connection import Peer
 
 _KEY = "min.insync.replicas"
 

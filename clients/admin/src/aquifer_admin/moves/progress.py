@@ -6,8 +6,8 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
 
-from aquifer_admin.connection import Session
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
+from aquifer_admin.services.connection import Session
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

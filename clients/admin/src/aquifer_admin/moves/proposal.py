@@ -18,12 +18,12 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
 
-from aquifer_admin.connection import Session
-from aquifer_admin.documents import Document
 from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
 from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
 from aquifer_admin.moves.progress import throttle_of
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Session
 
 DEFAULT_THROTTLE: Final = 50 << 20
 """Bytes per second and broker."""

@@ -19,10 +19,10 @@ from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestEr
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.client.calls import call_upload
 
-from aquifer_admin.connection import Peer, Role, Session, is_unsupported
-from aquifer_admin.rebuild_plan import by_partition
-from aquifer_admin.rebuilding import Holdings
 from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
+from aquifer_admin.recovery.rebuild_plan import by_partition
+from aquifer_admin.recovery.rebuilding import Holdings
+from aquifer_admin.services.connection import Peer, Role, Session, is_unsupported
 
 _MIN_TIMEOUT_S = 300.0
 

@@ -5,7 +5,7 @@ from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 
 async def complete_segment_rebuild(peer: Peer) -> None:

@@ -10,9 +10,9 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import AquiferError, UnavailableError
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.managed import find_manager
+from aquifer_admin.cluster.managed import find_manager
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
 
 
 def is_paused(topic: cluster_pb2.Topic) -> bool:

@@ -8,7 +8,7 @@ from aquifer.storage.v1.cluster_manifest_service_pb2 import ListManifestsRespons
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError
 
-from aquifer_admin.render import as_time
+from aquifer_admin.output.values import as_time
 
 Owners = Mapping[str, AbstractSet[SegmentOwner]]
 

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 
-from aquifer_admin.connection import Role
 from aquifer_admin.health.processes import service_findings
 from aquifer_admin.health.reader import Health
+from aquifer_admin.services.connection import Role
 from aquifer_admin.web.queries import Service
 
 

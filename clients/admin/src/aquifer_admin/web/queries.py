@@ -11,21 +11,21 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 from aquifer.metadata.v1.remote_log_metadata_service_pb2 import GetSegmentHistoryRequest
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 
-from aquifer_admin import documents
-from aquifer_admin.cluster import in_parallel, read_segments, read_snapshot
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.coordinated.journal import read_pins, read_shards
+from aquifer_admin.cluster.lookup import in_parallel, read_segments, read_snapshot
 from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
-from aquifer_admin.documents import Document
-from aquifer_admin.explanations import read_explanations
 from aquifer_admin.health.processes import probe
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.kafka.positions import Position, topic_positions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
-from aquifer_admin.wal_pins import pin_document, read_leader_pins
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.explanations import read_explanations
+from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.wal.journal import read_pins, read_shards
+from aquifer_admin.wal.pins import pin_document, read_leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from aquifer_rpc.telemetry.findings import FindingsGauge
 from opentelemetry.metrics import get_meter_provider
 from opentelemetry.sdk.metrics import MeterProvider
 
-from aquifer_admin.connection import Role, Session
+from aquifer_admin.services.connection import Role, Session
 from aquifer_admin.traces.client import TraceQueries
 from aquifer_admin.web import guards, sign_in
 from aquifer_admin.web.pages import overview, topic, traces

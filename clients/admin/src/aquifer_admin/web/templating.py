@@ -5,10 +5,11 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import jinja2
+from aquifer_core.text.amounts import as_bytes, as_duration
 from aquifer_core.text.escaping import escaped
 from aquifer_core.text.redaction import without_url_passwords
 
-from aquifer_admin.render import as_bytes, as_count, as_duration, as_money, as_text
+from aquifer_admin.output.values import as_count, as_money, as_text
 
 
 def load_templates() -> jinja2.Environment:

@@ -18,7 +18,7 @@ from aquifer_rpc.auth.tokens import TOKEN, shared_token_file
 from aquifer_rpc.client.calls import call_unary, with_token
 from aquifer_rpc.request_context import despite_outdated_database, untraced
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 V = TypeVar("V")
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from aquifer_admin.console import EscapingConsole
+from aquifer_admin.terminal.escaping import EscapingConsole
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 from rich.progress import (

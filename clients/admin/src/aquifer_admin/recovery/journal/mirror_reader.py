@@ -12,7 +12,7 @@ from aquifer_core.journal.logs import ONLY_SHARD, LogKey
 from aquifer_core.journal.rounds import Round, decode_rounds
 from aquifer_core.journal.store import JournalMirror, JournalStore, MirrorObject
 
-from aquifer_admin.cluster import in_parallel
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.recovery.journal.spool import Spool
 
 

@@ -27,9 +27,8 @@ from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
 from rich.progress import Progress
 
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.documents import Document
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
@@ -42,6 +41,7 @@ from aquifer_admin.recovery.journal.tiered import (
 )
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
+from aquifer_admin.services.connection import Role, Session
 
 _AT_ONCE: Final = 16
 

@@ -9,7 +9,7 @@ from aquifer.storage.v1.remote_storage_service_pb2 import FetchIndexRequest
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.producers.state import ProducerState
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 Segment = segment_pb2.RemoteLogSegmentMetadata
 

@@ -9,7 +9,7 @@ from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServ
 from aquifer_core.cluster_metadata.wal import WalFile
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 _MIN_TIMEOUT_S: Final = 120.0
 

@@ -16,7 +16,7 @@ from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, Store
 from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_rpc.journal_convert import chunk_to_pb, log_to_pb
 
-from aquifer_admin.connection import Peer
+from aquifer_admin.services.connection import Peer
 
 _PART_BYTES: Final = 1 << 20
 _CHUNK_ENTRIES: Final = 2_000

@@ -9,8 +9,8 @@ from aiohttp import web
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_admin import documents
 from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
+from aquifer_admin.output import documents
 from aquifer_admin.web.bars import bar_of
 from aquifer_admin.web.paging import page_of, whole_number
 from aquifer_admin.web.queries import Queries

@@ -10,10 +10,10 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer_core.errors import RemoteResourceNotFoundError
 from rich.console import RenderableType
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.in_turn import in_turn
-from aquifer_admin.render import Column, stacked, table
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.in_turn import in_turn
+from aquifer_admin.terminal.render import Column, stacked, table
 
 _DELETED: Final = (
     segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED,

@@ -23,7 +23,7 @@ from aquifer_core.errors import (
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.connection import Peer, Role, Session
+from aquifer_admin.services.connection import Peer, Role, Session
 
 T = TypeVar("T")
 

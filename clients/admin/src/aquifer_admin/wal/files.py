@@ -15,9 +15,9 @@ from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.wal_convert import file_from_pb
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.coordinated.journal import needed_files
-from aquifer_admin.documents import Document
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.wal.journal import needed_files
 
 
 async def describe_wal(session: Session) -> catalog_pb2.DescribeWalResponse:

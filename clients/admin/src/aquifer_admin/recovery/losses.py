@@ -19,11 +19,11 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.convert import tip_to_pb
 from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
 from aquifer_admin.health.audit import read_audit
 from aquifer_admin.health.processes import service_findings, service_row
-from aquifer_admin.wal_files import scrub_wal
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.wal.files import scrub_wal
 
 _GAPS_PER_REQUEST: Final = 10_000
 

@@ -7,8 +7,8 @@ from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.cluster_metadata.wal import PinReason
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
 
 WAITING_FOR: Final[dict[str, str]] = {
     PinReason.GRACE_PERIOD: "the floor to pass its files",

@@ -13,7 +13,7 @@ from aquifer_core.config.definitions import INT_MAX, ConfigType
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.bounds import MAX_INT64, MAX_SECONDS
+from aquifer_admin.terminal.bounds import MAX_INT64, MAX_SECONDS
 
 _MS: Final[Mapping[str, int]] = {
     name: amount

@@ -7,7 +7,7 @@ import typer
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.units import duration_ms
+from aquifer_admin.terminal.units import duration_ms
 
 
 def moment_ms(text: str) -> int:

@@ -8,11 +8,11 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServ
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
 from rich.progress import Progress, TaskID
 
-from aquifer_admin import documents
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.each_segment import each_segment
-from aquifer_admin.render import Column, Report, progress_by_count, table
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.each_segment import each_segment
+from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
 
 _REWRAPPED = (
     Column(key="segment_id", header="SEGMENT ID"),

@@ -7,9 +7,9 @@ from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_admin.cluster import in_parallel, read_segments, read_segments_of_all
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.topic_lookup import locate_partitions
+from aquifer_admin.cluster.lookup import in_parallel, read_segments, read_segments_of_all
+from aquifer_admin.cluster.topic_lookup import locate_partitions
+from aquifer_admin.services.connection import Role, Session
 
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 

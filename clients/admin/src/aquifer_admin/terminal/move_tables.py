@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 
 from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.text.amounts import as_bytes
 from rich.console import RenderableType
 
-from aquifer_admin.documents import Document
-from aquifer_admin.render import Column, as_bytes, table
+from aquifer_admin.output.documents import Document
+from aquifer_admin.terminal.render import Column, table
 
 _MAX_ROWS = 20
 _NAME = (
@@ -49,9 +50,6 @@ def as_throttle(bytes_per_s: int | None) -> str:
     if bytes_per_s in (None, LONG_MAX):
         return "unthrottled"
     return f"at most {as_bytes(bytes_per_s)}/s per broker"
-
-
-def counted(count: int, noun: str) -> str:
     """`1 move`, `2 moves`."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 

@@ -16,9 +16,8 @@ from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
 from rich.progress import Progress
 
-from aquifer_admin.cluster import in_parallel, needs_postgresql, read_segments
-from aquifer_admin.connection import Peer
-from aquifer_admin.rebuild_plan import (
+from aquifer_admin.cluster.lookup import in_parallel, needs_postgresql, read_segments
+from aquifer_admin.recovery.rebuild_plan import (
     FINISHED,
     STARTED,
     Action,
@@ -27,6 +26,7 @@ from aquifer_admin.rebuild_plan import (
     by_partition,
     plan_partition,
 )
+from aquifer_admin.services.connection import Peer
 
 _REASON = "rebuilt from the object store"
 # A listing reads the manifests sequentially.

@@ -6,10 +6,10 @@ from typing import Annotated
 import typer
 from aquifer_rpc.settings import TelemetrySettings
 
-from aquifer_admin.command import command
-from aquifer_admin.connection import Session
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
-from aquifer_admin.render import Report, emit
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.render import Report, emit
 from aquifer_admin.web.settings import (
     DEFAULT_LISTEN,
     TRACE_ID_FIELD,

@@ -9,8 +9,13 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster import partitions_of, read_remote_partitions, read_snapshot, topic_in
-from aquifer_admin.connection import Role, Session
+from aquifer_admin.cluster.lookup import (
+    partitions_of,
+    read_remote_partitions,
+    read_snapshot,
+    topic_in,
+)
+from aquifer_admin.services.connection import Role, Session
 
 TopicIdOption = Annotated[
     str | None,

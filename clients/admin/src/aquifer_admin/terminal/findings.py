@@ -7,8 +7,8 @@ from typing import Final
 from aquifer_core.health.audit import LOSSES
 from aquifer_core.health.findings import Finding
 
-from aquifer_admin.documents import Document
-from aquifer_admin.render import Report, stacked
+from aquifer_admin.output.documents import Document
+from aquifer_admin.terminal.render import Report, stacked
 
 _MAX_LINES: Final = 20
 

@@ -14,8 +14,8 @@ from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.journal.store import Shards
 from aquifer_rpc.wal_convert import file_from_pb
 
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.coordinated.journal import LISTING_TIMEOUT_S, read_pins, read_shards
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.wal.journal import LISTING_TIMEOUT_S, read_pins, read_shards
 
 PINNED: Final = "pinned"
 DELETABLE: Final = "deletable"

@@ -5,12 +5,9 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Literal
 
-from aquifer_core.bounds.stored import CONFIG_COUNT, CONFIG_SIZE
-from aquifer_core.text.amounts import as_bytes as as_bytes  # noqa: PLC0414
-from aquifer_core.text.amounts import as_duration as as_duration  # noqa: PLC0414
 from aquifer_core.text.escaping import escaped, one_line
 from rich.console import Console, Group, RenderableType
 from rich.progress import (
@@ -26,9 +23,11 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from aquifer_admin.console import EscapingConsole
-from aquifer_admin.documents import Document
-from aquifer_admin.layout import Cell, FittedTable, Heading
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.progress import Progress as ProgressOfWork
+from aquifer_admin.output.values import as_text
+from aquifer_admin.terminal.escaping import EscapingConsole
+from aquifer_admin.terminal.layout import Cell, FittedTable, Heading
 
 _WIDTH_WITHOUT_TERMINAL = 120
 
@@ -46,53 +45,6 @@ class Report:
     exit_code: int = 0
     errors: Sequence[str] = ()
     """Failures to print on standard error, one line each."""
-
-
-def as_text(value: Any) -> str:
-    """Formats any document value."""
-    if value is None:
-        return "-"
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    if isinstance(value, list):
-        return ",".join(as_text(each) for each in value) or "-"
-    if isinstance(value, dict):
-        return " ".join(f"{key}={as_text(each)}" for key, each in value.items()) or "-"
-    return str(value)
-
-
-def as_configs(configs: dict[str, str]) -> str:
-    """Abridged if they exceed the limit, because laying out megabytes takes minutes."""
-    if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
-        return as_text(configs)
-    smallest = sorted(configs.items(), key=lambda each: len(each[1]))[: CONFIG_COUNT.most]
-    shown = {
-        key[:100]: value if len(value) <= 40 else f"{value[:40]}..." for key, value in smallest
-    }
-    return f"{as_text(shown)} (abridged from {len(configs):,} settings; --json has all)"
-
-
-def as_count(value: int | None) -> str:
-    """`1,234,567`."""
-    return "-" if value is None else f"{value:,}"
-
-
-def as_money(value: float | None) -> str:
-    """`1,234.50`; `<0.01` for an amount that would look like none."""
-    if value is None:
-        return "-"
-    return "<0.01" if 0 < value < 0.005 else f"{value:,.2f}"
-
-
-def as_time(value_ms: int | None) -> str:
-    """UTC in ISO 8601 with milliseconds."""
-    if value_ms is None:
-        return "-"
-    try:
-        moment = datetime.fromtimestamp(value_ms / 1000, tz=UTC)
-    except (OverflowError, ValueError, OSError):
-        return str(value_ms)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -199,6 +151,11 @@ def progress_by_bytes() -> AbstractContextManager[Progress]:
 def progress_by_count() -> AbstractContextManager[Progress]:
     """Item progress bar on standard error, shown only on a terminal."""
     return _progress(MofNCompleteColumn())
+
+
+def as_bars(bars: Progress) -> ProgressOfWork:
+    """Shows each stage of some work as a bar."""
+    return lambda description, total: partial(bars.advance, bars.add_task(description, total=total))
 
 
 class _Description(ProgressColumn):

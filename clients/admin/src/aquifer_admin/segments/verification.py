@@ -7,13 +7,14 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.text.amounts import as_bytes
 from rich.progress import Progress, TaskID
 
-from aquifer_admin import documents
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.each_segment import each_segment
-from aquifer_admin.render import Column, Report, as_bytes, progress_by_bytes, table
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.each_segment import each_segment
+from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.terminal.render import Column, Report, progress_by_bytes, table
 
 # The time to read a segment at this rate is added to --timeout.
 _SLOWEST_BYTES_PER_SECOND = 1024 * 1024

@@ -16,7 +16,7 @@ from aquifer_core.journal.store import Shards
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.journal_convert import shards_from_pb
 
-from aquifer_admin.connection import Role, Session
+from aquifer_admin.services.connection import Role, Session
 
 LISTING_TIMEOUT_S: Final = 600.0
 

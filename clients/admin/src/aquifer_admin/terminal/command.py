@@ -13,9 +13,9 @@ import typer
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.connection import ConnectionOptions, Role, Session
-from aquifer_admin.render import Report, emit
-from aquifer_admin.units import seconds
+from aquifer_admin.services.connection import ConnectionOptions, Role, Session
+from aquifer_admin.terminal.render import Report, emit
+from aquifer_admin.terminal.units import seconds
 
 P = ParamSpec("P")
 

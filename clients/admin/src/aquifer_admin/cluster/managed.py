@@ -9,10 +9,10 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 
-from aquifer_admin import documents
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Peer, Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Peer, Role, Session
 
 
 class Listing(NamedTuple):

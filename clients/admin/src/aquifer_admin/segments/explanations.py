@@ -7,11 +7,11 @@ from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 
-from aquifer_admin import documents
-from aquifer_admin.cluster import in_parallel
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
-from aquifer_admin.managed import managers_of
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.managed import managers_of
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.services.connection import Role, Session
 
 _READ_FINDINGS: Final = {
     "READABLE": "readable",

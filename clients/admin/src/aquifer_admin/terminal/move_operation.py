@@ -9,19 +9,21 @@ import typer
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.text.amounts import as_bytes
 from rich.console import RenderableType
 
-from aquifer_admin.cluster import read_snapshot
-from aquifer_admin.connection import Role, Session
-from aquifer_admin.documents import Document
+from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.moves import execution
 from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.log_sizes import total_size
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.moves.proposal import Proposal
-from aquifer_admin.moves.views import as_throttle, counted, moving_tables, plan_tables
-from aquifer_admin.render import Report, as_bytes, progress_by_bytes, progress_by_count, stacked
-from aquifer_admin.units import bytes_per_second
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.terminal.move_tables import as_throttle, moving_tables, plan_tables
+from aquifer_admin.terminal.render import Report, progress_by_bytes, progress_by_count, stacked
+from aquifer_admin.terminal.units import bytes_per_second
 
 
 def _rate(text: str | int) -> int:

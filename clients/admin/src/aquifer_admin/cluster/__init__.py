@@ -1,0 +1,1 @@
+"""Looks up topics, partitions and their state in the managers."""

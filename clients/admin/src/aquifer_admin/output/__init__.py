@@ -1,0 +1,1 @@
+"""Values as text and JSON, for the terminal and the console alike."""

@@ -1,0 +1,56 @@
+"""Formats values for people."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+from aquifer_core.bounds.stored import CONFIG_COUNT, CONFIG_SIZE
+
+
+def as_text(value: Any) -> str:
+    """Formats any document value."""
+    if value is None:
+        return "-"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, list):
+        return ",".join(as_text(each) for each in value) or "-"
+    if isinstance(value, dict):
+        return " ".join(f"{key}={as_text(each)}" for key, each in value.items()) or "-"
+    return str(value)
+
+
+def as_configs(configs: dict[str, str]) -> str:
+    """Abridged if they exceed the limit, because laying out megabytes takes minutes."""
+    if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
+        return as_text(configs)
+    smallest = sorted(configs.items(), key=lambda each: len(each[1]))[: CONFIG_COUNT.most]
+    shown = {
+        key[:100]: value if len(value) <= 40 else f"{value[:40]}..." for key, value in smallest
+    }
+    return f"{as_text(shown)} (abridged from {len(configs):,} settings; --json has all)"
+
+
+def as_count(value: int | None) -> str:
+    """`1,234,567`."""
+    return "-" if value is None else f"{value:,}"
+
+
+def as_money(value: float | None) -> str:
+    """`1,234.50`; `<0.01` for an amount that would look like none."""
+    if value is None:
+        return "-"
+    return "<0.01" if 0 < value < 0.005 else f"{value:,.2f}"
+
+
+def as_time(value_ms: int | None) -> str:
+    """UTC in ISO 8601 with milliseconds."""
+    if value_ms is None:
+        return "-"
+    try:
+        moment = datetime.fromtimestamp(value_ms / 1000, tz=UTC)
+    except (OverflowError, ValueError, OSError):
+        return str(value_ms)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def counted(count: int, noun: str) -> str:

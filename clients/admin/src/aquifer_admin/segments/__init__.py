@@ -1,0 +1,1 @@
+"""Finds, verifies, rewraps, warms and explains remote segments."""

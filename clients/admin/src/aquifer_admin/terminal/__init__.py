@@ -1,0 +1,1 @@
+"""What commands share: option parsing, tables, progress bars and exit codes."""

@@ -1,0 +1,1 @@
+"""The WAL files of diskless topics, and what keeps them."""
