@@ -54,3 +54,5 @@ def as_time(value_ms: int | None) -> str:
 
 
 def counted(count: int, noun: str) -> str:
+    """`1 move`, `2 moves`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

@@ -50,8 +50,6 @@ def as_throttle(bytes_per_s: int | None) -> str:
     if bytes_per_s in (None, LONG_MAX):
         return "unthrottled"
     return f"at most {as_bytes(bytes_per_s)}/s per broker"
-    """`1 move`, `2 moves`."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _first_rows(
