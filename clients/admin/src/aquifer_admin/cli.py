@@ -29,6 +29,7 @@ from aquifer_admin.commands import (
     wal,
     why,
 )
+from aquifer_admin.output.errors import UsageError
 from aquifer_admin.terminal.render import OutputError, print_error
 
 app = typer.Typer(
@@ -84,6 +85,8 @@ def main(arguments: list[str] | None = None) -> int:
         code = app(arguments, prog_name="aquifer", standalone_mode=False)
     except typer.TyperException as error:
         return _refuse(error)
+    except UsageError as error:
+        return _refuse(typer.BadParameter(str(error)))
     except typer.Abort:
         return _fail("cancelled; nothing was changed")
     except AquiferError as error:

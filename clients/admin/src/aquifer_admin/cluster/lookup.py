@@ -2,47 +2,42 @@
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
     InvalidRequestError,
     PreconditionError,
     RemoteResourceNotFoundError,
-    UnavailableError,
 )
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
-from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import is_unsupported
 
 T = TypeVar("T")
 
 _MAX_CONCURRENT_CALLS = 16
 
 
-async def read_snapshot(peer: Peer) -> cluster_pb2.ClusterSnapshot:
+async def read_snapshot(peer: Any) -> cluster_pb2.ClusterSnapshot:
     """The state of the cluster now."""
-    stub = ClusterMetadataServiceStub(peer.channel)
-    parts = peer.read(stub.WatchClusterMetadata, watch_request())
-    async with aclosing(whole_changes(parts)) as changes:
-        async for change in changes:
-            if change.HasField("snapshot"):
-                return change.snapshot
-    raise peer.located(UnavailableError("the watch ended before the snapshot"))
+    return await Metadata.snapshot(peer)
+
+
+def is_expiration_paused(topic: cluster_pb2.Topic) -> bool:
+    """Whether the topic's expiration awaits confirmation after a recovery."""
+    return topic.configs.get(EXPIRATION_PAUSED, "").strip().lower() == "true"
 
 
 async def find_topic(
-    peer: Peer,
+    peer: Metadata,
     name: str,
     topic_id: str | None = None,
     *,
@@ -54,7 +49,7 @@ async def find_topic(
         RemoteResourceNotFoundError: there is no such topic.
         InvalidRequestError: `topic_id` is not its id, or is missing although another cluster uses the name too.
     """
-    topic = topic_in(snapshot or await read_snapshot(peer), name)
+    topic = topic_in(snapshot or await peer.snapshot(), name)
     if topic_id is None:
         remote = await read_remote_partitions(peer, name)
         others = {each.partition.topic_id for each in remote if each.has_segments} - {
@@ -73,23 +68,20 @@ async def find_topic(
     return topic
 
 
-async def require_unambiguous(peer: Peer, name: str, topic_id: str | None) -> None:
+async def require_unambiguous(peer: Metadata, name: str, topic_id: str | None) -> None:
     """Check a name like `find_topic`, but leave a missing topic for the service to report."""
     with suppress(RemoteResourceNotFoundError):
         await find_topic(peer, name, topic_id)
 
 
 async def read_remote_partitions(
-    peer: Peer, name: str
+    peer: Metadata, name: str
 ) -> list[store_pb2.ListRemotePartitionsResponse]:
     """Tiered partitions of all topics with a name (empty: any), in any cluster. An older service lists none."""
-    stub = RemoteStoreServiceStub(peer.channel)
-    request = store_pb2.ListRemotePartitionsRequest(topic=name)
     try:
-        async with aclosing(peer.read(stub.ListRemotePartitions, request)) as listing:
-            return [each async for each in listing]
+        return await peer.list_remote_partitions(topic=name)
     except AquiferError as error:
-        if isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__):
+        if is_unsupported(error):
             return []
         raise
 
@@ -140,18 +132,16 @@ async def find_partition(
     Raises:
         RemoteResourceNotFoundError: there is no such topic or partition.
     """
-    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
+    found = await find_topic(session.metadata, topic, topic_id)
     return partitions_of(found, partition)[0]
 
 
 async def read_segments(
-    peer: Peer, partition: partition_pb2.TopicIdPartition
+    peer: Metadata, partition: partition_pb2.TopicIdPartition
 ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
     """Every segment of a partition that metadata knows, by start offset."""
-    stub = RemoteLogMetadataServiceStub(peer.channel)
-    request = metadata_pb2.ListRemoteLogSegmentsRequest(topic_id_partition=partition)
-    async with aclosing(peer.read(stub.ListRemoteLogSegments, request)) as pages:
-        return [segment async for page in pages for segment in page.segments]
+    pages = await peer.list_remote_log_segments(topic_id_partition=partition)
+    return [segment for page in pages for segment in page.segments]
 
 
 def needs_postgresql(error: AquiferError) -> bool:
@@ -162,23 +152,19 @@ def needs_postgresql(error: AquiferError) -> bool:
 
 
 async def read_segments_at(
-    peer: Peer, partition: partition_pb2.TopicIdPartition, at_ms: int
+    peer: Metadata, partition: partition_pb2.TopicIdPartition, at_ms: int
 ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
     """A partition's segments as they were at a past time.
 
     Raises:
         OffsetOutOfRangeError: the history does not reach back that far.
     """
-    stub = RemoteLogMetadataServiceStub(peer.channel)
-    request = metadata_pb2.ListRemoteLogSegmentsAtRequest(
-        topic_id_partition=partition, timestamp_ms=at_ms
-    )
-    async with aclosing(peer.read(stub.ListRemoteLogSegmentsAt, request)) as pages:
-        return [segment async for page in pages for segment in page.segments]
+    pages = await peer.list_remote_log_segments_at(topic_id_partition=partition, timestamp_ms=at_ms)
+    return [segment for page in pages for segment in page.segments]
 
 
 async def read_segments_of_all(
-    peer: Peer,
+    peer: Metadata,
     partitions: Sequence[partition_pb2.TopicIdPartition],
     at_ms: int | None = None,
 ) -> list[list[segment_pb2.RemoteLogSegmentMetadata]]:

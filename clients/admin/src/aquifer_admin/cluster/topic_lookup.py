@@ -1,21 +1,13 @@
 """Resolves topic names across all clusters that share the services."""
 
-from contextlib import aclosing
 from typing import Annotated
 
 import typer
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster.lookup import (
-    partitions_of,
-    read_remote_partitions,
-    read_snapshot,
-    topic_in,
-)
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, topic_in
+from aquifer_admin.services.connection import Session
 
 TopicIdOption = Annotated[
     str | None,
@@ -34,8 +26,8 @@ async def locate_partitions(
     Raises:
         RemoteResourceNotFoundError: a topic was named, and nothing matches.
     """
-    peer = session.peer(Role.METADATA)
-    snapshot = await read_snapshot(peer)
+    peer = session.metadata
+    snapshot = await peer.snapshot()
     found = [where for topic in snapshot.topics for where in partitions_of(topic)]
     found += [each.partition for each in await read_remote_partitions(peer, name or "")]
     found = [where for where in found if name in (None, where.topic)]
@@ -66,13 +58,8 @@ async def stored_segments(
     session: Session, prefix: str, timeout_s: float = _LISTING_S
 ) -> list[segment_pb2.StoredSegment]:
     """The segments in the store whose keys start with a prefix."""
-    peer = session.peer(Role.STORAGE)
-    stub = RemoteStorageServiceStub(peer.channel)
-    request = storage_pb2.ListStoredSegmentsRequest(prefix=prefix)
-    async with aclosing(
-        peer.read(stub.ListStoredSegments, request, timeout_s=timeout_s)
-    ) as listing:
-        return [each.segment async for each in listing]
+    listing = await session.storage.list_stored_segments.within(timeout_s)(prefix=prefix)
+    return [each.segment for each in listing]
 
 
 async def _stored_partitions(session: Session, name: str) -> list[partition_pb2.TopicIdPartition]:

@@ -1,46 +1,29 @@
-"""Connections to the services, with per-call deadlines and errors that name the service."""
+"""A command's session, which hands out the typed clients."""
 
-import re
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from enum import StrEnum
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self, cast
 
-import grpc.aio
-from aquifer_core.errors import AquiferError, ErrorReason
-from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-Req = TypeVar("Req")
-Res = TypeVar("Res")
+from aquifer_admin.services.broker import Broker
+from aquifer_admin.services.manager import Manager
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import Peer as Peer  # noqa
+from aquifer_admin.services.peer import Role as Role
+from aquifer_admin.services.peer import cause as cause
+from aquifer_admin.services.peer import is_unsupported as is_unsupported
+from aquifer_admin.services.storage import Storage
 
-_HANDSHAKE_FAILED = re.compile(
-    r"failed to connect.*(Socket closed|reset by peer|End of TCP|(SSL|TLS) handshake|name .* not in peer)",
-    re.I,
-)
-
-
-class Role(StrEnum):
-    """An Aquifer service."""
-
-    METADATA = "metadata"
-    MANAGER = "manager"
-    STORAGE = "storage"
-
-    @property
-    def option(self) -> str:
-        """Command line option with its addresses."""
-        return f"--{self.value}"
-
-    @property
-    def variable(self) -> str:
-        """Environment variable with its addresses."""
-        return f"AQUIFER_ADMIN_{self.name}"
+_CLIENTS: dict[Role | None, type[Peer]] = {
+    Role.METADATA: Metadata,
+    Role.STORAGE: Storage,
+    Role.MANAGER: Manager,
+    None: Broker,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,92 +46,6 @@ class ConnectionOptions:
         }[role]
 
 
-class Peer:
-    """One service behind one or several addresses, or a broker's log service when it has no role."""
-
-    def __init__(
-        self, role: Role | None, addresses: Sequence[str], channel: Channel, timeout_s: float
-    ) -> None:
-        self.role = role
-        self.name = role.value if role else "broker"
-        self.address = ",".join(addresses)
-        self.channel: grpc.aio.Channel = channel
-        self.connection = channel
-        self.timeout_s = timeout_s
-
-    async def ask(
-        self,
-        method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
-        request: Req,
-        *,
-        timeout_s: float | None = None,
-        once: bool = False,
-    ) -> Res:
-        """Calls a unary RPC.
-
-        Args:
-            timeout_s: the deadline; None uses the default.
-            once: never retry: a retry would only report the effect of the first attempt.
-
-        Raises:
-            AquiferError: of the same class as the service's own, with the service and its address in the text.
-        """
-        try:
-            if once:
-                await self.connection.until_connected()
-            return await call_unary(
-                method, request, deadline_s=timeout_s or self.timeout_s, retry=not once
-            )
-        except AquiferError as error:
-            raise self.located(error) from error
-
-    async def read(
-        self,
-        method: grpc.aio.UnaryStreamMultiCallable[Req, Res],
-        request: Req,
-        *,
-        timeout_s: float | None = None,
-    ) -> AsyncGenerator[Res, None]:
-        """Calls a server-streaming RPC; the deadline holds for the whole stream.
-
-        Raises:
-            AquiferError: as `ask`.
-        """
-        deadline_s = timeout_s or self.timeout_s
-        try:
-            async with aclosing(call_stream(method, request, deadline_s=deadline_s)) as messages:
-                async for message in messages:
-                    yield message
-        except AquiferError as error:
-            raise self.located(error) from error
-
-    def located(self, error: AquiferError) -> AquiferError:
-        """The same error with service, address and remedy in its text."""
-        text = cause(error)
-        remedy = self._remedies().get(error.reason)
-        if error.reason is ErrorReason.PEER_UNAVAILABLE and _HANDSHAKE_FAILED.search(error.message):
-            remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
-        where = f"{self.name} at {self.address}"
-        return type(error)(
-            f"{where}: {text}" + (f"; {remedy}" if remedy else ""),
-            reason=error.reason,
-            metadata=error.metadata,
-            retry_after_ms=error.retry_after_ms,
-        )
-
-    def _remedies(self) -> dict[ErrorReason, str]:
-        role = self.role
-        place = f", or set its address with {role.option} or {role.variable}" if role else ""
-        return {
-            ErrorReason.PEER_UNAVAILABLE: f"start it{place}",
-            ErrorReason.DEADLINE_EXCEEDED: "increase --timeout",
-            ErrorReason.NOT_READY: "it is starting or stopping; see `aquifer status`",
-            ErrorReason.CONCURRENT_UPDATE: "a concurrent change interfered; run the command again",
-            ErrorReason.UNAUTHENTICATED: "check --token-file or --tls-certificate",
-            ErrorReason.INTERNAL: "see its log for details",
-        }
-
-
 class Session:
     """A command's service connections, opened on first use."""
 
@@ -164,6 +61,36 @@ class Session:
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
+    @property
+    def metadata(self) -> Metadata:
+        """Any replica of the metadata service."""
+        return cast(Metadata, self.peer(Role.METADATA))
+
+    @property
+    def storage(self) -> Storage:
+        """Any replica of the storage service."""
+        return cast(Storage, self.peer(Role.STORAGE))
+
+    @property
+    def manager(self) -> Manager:
+        """Any manager."""
+        return cast(Manager, self.peer(Role.MANAGER))
+
+    @property
+    def metadata_replicas(self) -> list[Metadata]:
+        """Each replica of the metadata service."""
+        return cast(list[Metadata], self.replicas(Role.METADATA))
+
+    @property
+    def storage_replicas(self) -> list[Storage]:
+        """Each replica of the storage service."""
+        return cast(list[Storage], self.replicas(Role.STORAGE))
+
+    @property
+    def managers(self) -> list[Manager]:
+        """Each manager."""
+        return cast(list[Manager], self.replicas(Role.MANAGER))
+
     def peer(self, role: Role) -> Peer:
         """A service, any replica."""
         return self._peer(role, self.options.addresses(role))
@@ -172,9 +99,9 @@ class Session:
         """One peer per replica of a service."""
         return [self._peer(role, (address,)) for address in self.options.addresses(role)]
 
-    def broker(self, address: str) -> Peer:
+    def broker(self, address: str) -> Broker:
         """The log service of a broker."""
-        return self._peer(None, (address,))
+        return cast(Broker, self._peer(None, (address,)))
 
     def _peer(self, role: Role | None, addresses: tuple[str, ...]) -> Peer:
         key = (role, addresses)
@@ -186,7 +113,7 @@ class Session:
                 is_source=role is Role.METADATA,
             )
             self._stack.push_async_callback(channel.close)
-            self._peers[key] = Peer(role, addresses, channel, self.options.timeout_s)
+            self._peers[key] = _CLIENTS[role](role, addresses, channel, self.options.timeout_s)
         return self._peers[key]
 
     def _client_settings(self) -> GrpcClientSettings:
@@ -195,16 +122,3 @@ class Session:
             token_file=self.options.token_file,
             deadline_s=self.options.timeout_s,
         )
-
-
-def cause(error: AquiferError) -> str:
-    """An error as one line; for a failed connection, only the operating system's message."""
-    text = " ".join(error.message.split())
-    if error.reason is not ErrorReason.PEER_UNAVAILABLE:
-        return text
-    return f"unreachable ({text.rsplit(': ', 1)[-1]})"
-
-
-def is_unsupported(error: AquiferError) -> bool:
-    """Whether the error of a `Peer` says that its service lacks the RPC, as one of an earlier release does."""
-    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)

@@ -19,6 +19,11 @@ from aquifer_admin.terminal.units import seconds
 
 P = ParamSpec("P")
 
+TopicIdOption = Annotated[
+    str | None,
+    typer.Option("--topic-id", metavar="ID", help="Selects the topic when several have its name."),
+]
+
 _PANEL = "Connection"
 _ADDRESS = re.compile(r"\[?[\w.:-]+\]?:\d{1,5}")
 _DEFAULTS = {

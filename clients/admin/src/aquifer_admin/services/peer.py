@@ -1,0 +1,156 @@
+"""The connection to one service, with per-call deadlines and errors that name the service."""
+
+import re
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from enum import StrEnum
+from typing import Any, TypeVar
+
+import grpc.aio
+from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.errors import is_unimplemented
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+Req = TypeVar("Req")
+Res = TypeVar("Res")
+
+_HANDSHAKE_FAILED = re.compile(
+    r"failed to connect.*(Socket closed|reset by peer|End of TCP|(SSL|TLS) handshake|name .* not in peer)",
+    re.I,
+)
+
+
+class Role(StrEnum):
+    """An Aquifer service."""
+
+    METADATA = "metadata"
+    MANAGER = "manager"
+    STORAGE = "storage"
+
+    @property
+    def option(self) -> str:
+        """Command line option with its addresses."""
+        return f"--{self.value}"
+
+    @property
+    def variable(self) -> str:
+        """Environment variable with its addresses."""
+        return f"AQUIFER_ADMIN_{self.name}"
+
+
+class Peer:
+    """One service behind one or several addresses, or a broker's log service when it has no role."""
+
+    def __init__(
+        self, role: Role | None, addresses: Sequence[str], channel: Channel, timeout_s: float
+    ) -> None:
+        self.role = role
+        self.name = role.value if role else "broker"
+        self.address = ",".join(addresses)
+        self.channel: grpc.aio.Channel = channel
+        self.connection = channel
+        self.timeout_s = timeout_s
+        self._bind()
+
+    def _bind(self) -> None:
+        """A typed client declares its calls here."""
+
+    async def ask(
+        self,
+        method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
+        request: Req,
+        *,
+        timeout_s: float | None = None,
+        once: bool = False,
+    ) -> Res:
+        """Calls a unary RPC.
+
+        Args:
+            timeout_s: the deadline; None uses the default.
+            once: never retry: a retry would only report the effect of the first attempt.
+
+        Raises:
+            AquiferError: of the same class as the service's own, with the service and its address in the text.
+        """
+        try:
+            if once:
+                await self.connection.until_connected()
+            return await call_unary(
+                method, request, deadline_s=timeout_s or self.timeout_s, retry=not once
+            )
+        except AquiferError as error:
+            raise self.located(error) from error
+
+    async def read(
+        self,
+        method: grpc.aio.UnaryStreamMultiCallable[Req, Res],
+        request: Req,
+        *,
+        timeout_s: float | None = None,
+    ) -> AsyncGenerator[Res, None]:
+        """Calls a server-streaming RPC; the deadline holds for the whole stream.
+
+        Raises:
+            AquiferError: as `ask`.
+        """
+        deadline_s = timeout_s or self.timeout_s
+        try:
+            async with aclosing(call_stream(method, request, deadline_s=deadline_s)) as messages:
+                async for message in messages:
+                    yield message
+        except AquiferError as error:
+            raise self.located(error) from error
+
+    async def is_serving(self, service: str = "", timeout_s: float | None = None) -> bool:
+        """Checks the health of the server, or of one of its services, without a retry.
+
+        Raises:
+            AquiferError: it is unreachable. The text does not name the service.
+        """
+        stub: Any = health_pb2_grpc.HealthStub(self.channel)
+        request = health_pb2.HealthCheckRequest(service=service)
+        response = await call_unary(
+            stub.Check, request, deadline_s=timeout_s or self.timeout_s, retry=False
+        )
+        return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
+
+    def located(self, error: AquiferError) -> AquiferError:
+        """The same error with service, address and remedy in its text."""
+        text = cause(error)
+        remedy = self._remedies().get(error.reason)
+        if error.reason is ErrorReason.PEER_UNAVAILABLE and _HANDSHAKE_FAILED.search(error.message):
+            remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
+        where = f"{self.name} at {self.address}"
+        return type(error)(
+            f"{where}: {text}" + (f"; {remedy}" if remedy else ""),
+            reason=error.reason,
+            metadata=error.metadata,
+            retry_after_ms=error.retry_after_ms,
+        )
+
+    def _remedies(self) -> dict[ErrorReason, str]:
+        role = self.role
+        place = f", or set its address with {role.option} or {role.variable}" if role else ""
+        return {
+            ErrorReason.PEER_UNAVAILABLE: f"start it{place}",
+            ErrorReason.DEADLINE_EXCEEDED: "increase --timeout",
+            ErrorReason.NOT_READY: "it is starting or stopping; see `aquifer status`",
+            ErrorReason.CONCURRENT_UPDATE: "a concurrent change interfered; run the command again",
+            ErrorReason.UNAUTHENTICATED: "check --token-file or --tls-certificate",
+            ErrorReason.INTERNAL: "see its log for details",
+        }
+
+
+def cause(error: AquiferError) -> str:
+    """An error as one line; for a failed connection, only the operating system's message."""
+    text = " ".join(error.message.split())
+    if error.reason is not ErrorReason.PEER_UNAVAILABLE:
+        return text
+    return f"unreachable ({text.rsplit(': ', 1)[-1]})"
+
+
+def is_unsupported(error: AquiferError) -> bool:
+    """Whether the error of a `Peer` says that its service lacks the RPC, as one of an earlier release does."""
+    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
