@@ -27,11 +27,11 @@ def requirements_page() -> str:
     """
     tests = _tests_by_requirement()
     rows, missing = [], []
-    with (DOCS / "requirements.csv").open(newline="") as file:
+    with (DOCS / "internals/requirements.csv").open(newline="") as file:
         for row in csv.DictReader(file):
             if row["state"] not in _STATES:
                 sys.exit(
-                    f"docs/requirements.csv: {row['id']}: state {row['state']!r} is none of {_STATES}"
+                    f"docs/internals/requirements.csv: {row['id']}: state {row['state']!r} is none of {_STATES}"
                 )
             cited = tests.get(row["id"], [])
             if row["state"] != "later" and not cited:
@@ -39,7 +39,9 @@ def requirements_page() -> str:
             state = row["state"] + (f": {row['note']}" if row["note"] else "")
             rows.append(f"| {row['id']} | {row['requirement']} | {state} | {', '.join(cited)} |")
     if missing:
-        sys.exit(f"no test cites {', '.join(missing)}; docs/requirements.csv says they are met")
+        sys.exit(
+            f"no test cites {', '.join(missing)}; docs/internals/requirements.csv says they are met"
+        )
     head = "# Requirements\n\n| | requirement | state | tests |\n|---|---|---|---|\n"
     return MARK + head + "\n".join(rows) + "\n"
 
@@ -50,7 +52,7 @@ def _tests_by_requirement() -> dict[str, list[str]]:
         cited = set(re.findall(r"\b(?:SR|DL)-\d+\b", path.read_text()))
         for requirement in cited:
             name = path.relative_to(ROOT / "tests")
-            found[requirement].append(f"[{name}](../tests/{name})")
+            found[requirement].append(f"[{name}](../../tests/{name})")
     return found
 
 
@@ -105,7 +107,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/telemetry.md": telemetry_page,
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,
-    "requirements.md": requirements_page,
+    "internals/requirements.md": requirements_page,
 }
 
 

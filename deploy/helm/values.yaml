@@ -1,4 +1,4 @@
-# See docs/kubernetes.md. values.schema.json rejects unknown keys.
+# See docs/install/kubernetes.md. values.schema.json rejects unknown keys.
 
 image:
   # Required: where you pushed the images. Pods pull <repository>/storage, <repository>/metadata and so on.
@@ -19,9 +19,9 @@ s3:
   # With http:// or https://.
   endpoint: ""
   bucket: aquifer
-  # If empty, the storage service chooses it; see docs/object-stores.md.
+  # If empty, the storage service chooses it; see docs/install/object-stores.md.
   region: ""
-  # static, environment, web_identity, container or instance; see docs/object-stores.md.
+  # static, environment, web_identity, container or instance; see docs/install/object-stores.md.
   credentialsProvider: static
   # For `static`: a Secret with `access-key` and `secret-key`, or the two keys.
   existingSecret: ""
@@ -56,7 +56,7 @@ zones:
 security:
   # TLS, authentication and authorization on every port.
   enabled: true
-  # A Secret with tokens and passwords (keys: docs/kubernetes.md); generated if empty.
+  # A Secret with tokens and passwords (keys: docs/install/kubernetes.md); generated if empty.
   # Set this and tls.existingSecret if you deploy the output of `helm template`, as Argo CD does.
   existingSecret: ""
   # Additional gRPC callers, such as "dashboard viewer sha256:<digest of its token>".
@@ -153,7 +153,7 @@ broker:
   # Additional server.properties. Values may use $(POD_NAME), $(POD_INDEX), $(POD_IP) and $(POD_ZONE).
   config: {}
 
-# The read-only web console; see docs/console.md. It runs from the admin image, in one pod.
+# The read-only web console; see docs/operate/console.md. It runs from the admin image, in one pod.
 console:
   # auto: unless security.existingSecret is set. For true, that Secret needs viewer.token.
   enabled: auto

@@ -1,4 +1,4 @@
-# Alerting rules. Remedies: docs/monitoring.md, "Alerts".
+# Alerting rules. Remedies: docs/operate/monitoring.md, "Alerts".
 groups:
   - name: aquifer
     rules:

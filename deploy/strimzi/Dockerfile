@@ -1,5 +1,5 @@
 # Strimzi's Kafka image with the plugin. Build context: the root of the repository.
-# STRIMZI_IMAGE must match your operator's release and Kafka version; see docs/kubernetes.md.
+# STRIMZI_IMAGE must match your operator's release and Kafka version; see docs/install/kubernetes.md.
 ARG STRIMZI_IMAGE
 
 FROM maven:3.9.11-eclipse-temurin-17 AS plugin

@@ -1,4 +1,4 @@
-# Apache Kafka under Strimzi, tiering to the Helm release `aquifer` in the namespace `aquifer`. See docs/kubernetes.md.
+# Apache Kafka under Strimzi, tiering to the Helm release `aquifer` in the namespace `aquifer`. See docs/install/kubernetes.md.
 apiVersion: kafka.strimzi.io/v1
 kind: Kafka
 metadata:

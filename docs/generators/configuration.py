@@ -43,13 +43,13 @@ service's prefix, fails start-up with one line that names the key, value and rem
 
 [What you must set](#what-you-must-set) is enough to run a cluster. The rest of this page is for look-up:
 [storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service), [coordinator](#coordinator-service),
-[what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../sizing.md).
+[what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../install/sizing.md).
 
 ## What you must set
 
 `make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only storage, metadata and the
-[plugin](../../clients/kafka-plugin/README.md), and only [coordinated topics](../diskless.md) need the coordinator.
-Turn on [security](../security.md) before others can reach these ports.
+[plugin](../../clients/kafka-plugin/README.md), and only [coordinated topics](../use/diskless.md) need the coordinator.
+Turn on [security](../secure/security.md) before others can reach these ports.
 
 """
 _SHARED_INTRODUCTION = """

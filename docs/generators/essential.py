@@ -19,12 +19,12 @@ ESSENTIAL = {
         Essential(
             "AQUIFER_STORAGE_S3__CREDENTIALS_FILE",
             "/etc/aquifer/s3-credentials",
-            "Or [another source of credentials](../object-stores.md#credentials).",
+            "Or [another source of credentials](../install/object-stores.md#credentials).",
         ),
         Essential(
             "AQUIFER_STORAGE_METADATA__ENDPOINTS",
             "metadata:7200",
-            "Lets it [refuse a wrong bucket](../object-stores.md#store-identity).",
+            "Lets it [refuse a wrong bucket](../install/object-stores.md#store-identity).",
         ),
     ),
     "metadata": (
@@ -32,7 +32,7 @@ ESSENTIAL = {
         Essential(
             "AQUIFER_METADATA_DATABASE__DSN",
             "postgresql://aquifer@db/aquifer",
-            "The [database](../postgresql.md#connect).",
+            "The [database](../install/postgresql.md#connect).",
         ),
     ),
     "manager": (
@@ -67,7 +67,7 @@ ESSENTIAL = {
         ),
         Essential("aquifer.metadata.endpoints", "metadata:7200", "The metadata replicas."),
         Essential("default.replication.factor", "3", "For topics created by Kafka clients."),
-        Essential("min.insync.replicas", "2", "See [replication](../replication.md)."),
+        Essential("min.insync.replicas", "2", "See [replication](../operate/replication.md)."),
     ),
     "broker, for tiered and diskless topics": (
         Essential("remote.log.storage.enable", "true", "Off by default."),
@@ -80,7 +80,7 @@ ESSENTIAL = {
         Essential(
             "remote.log.metadata.manager.class.name",
             "aquifer_client.GrpcRemoteLogMetadataManager",
-            "Keeps segment metadata in PostgreSQL instead of [a topic](../metadata-topic.md).",
+            "Keeps segment metadata in PostgreSQL instead of [a topic](../install/metadata-topic.md).",
         ),
         Essential("aquifer.manager.endpoints", "manager:7300", "The manager replicas."),
         Essential(

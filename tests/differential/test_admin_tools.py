@@ -29,7 +29,7 @@ async def test_the_docs_list_every_version_that_only_kafka_advertises(probes):
         }
         for probe in probes
     ]
-    page = (Path(__file__).parents[2] / "docs/compatibility.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/compatibility.md").read_text()
     rows = re.findall(r"^\| \w+ \((\d+)\) \| (\d+)(?:-(\d+))? \|", page, re.M)
     assert ours <= kafka
     assert kafka - ours == {

@@ -55,7 +55,7 @@ async def _forget_transactions(cluster):
 
 
 async def _rebuild(cluster, attempting=()):
-    """Follows docs/recovery.md, once `status` asks for it. Until then the `attempting` brokers try to start."""
+    """Follows docs/operate/recovery.md, once `status` asks for it. Until then the `attempting` brokers try to start."""
     child, rebuilt = cluster.supervisor.child, (*_REBUILT, *cluster.coordinators)
 
     async def attempt(name):

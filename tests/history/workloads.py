@@ -363,7 +363,7 @@ class TransactionalWorkload(Workload):
         self._at_risk_from = [max(0, each - 1) for each in safe_until]
 
     def _restarted(self, bootstrap, group):
-        """Restarts the application, and then aborts what hangs, as docs/transactions.md says."""
+        """Restarts the application, and then aborts what hangs, as docs/use/transactions.md says."""
         for history, first in zip(self.histories, self._at_risk_from, strict=True):
             history.at_risk.append(range(first, history.sent))
         where = bootstrap, self.topic, len(self.histories)

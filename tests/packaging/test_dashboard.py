@@ -109,7 +109,7 @@ def test_alert_uses_existing_metrics(rule: dict[str, Any], series: dict[str, set
 
 
 def test_documented_alerts_match_the_rules() -> None:
-    page = (ROOT / "docs/monitoring.md").read_text()
+    page = (ROOT / "docs/operate/monitoring.md").read_text()
     assert re.findall(r"^\| `(Aquifer\w+)` \|", page, re.MULTILINE) == [
         rule["alert"] for rule in _RULES
     ]

@@ -32,7 +32,13 @@ _SETTINGS = {
 }
 _OPERATIONS = "\n".join(
     (ROOT / f"docs/{name}.md").read_text()
-    for name in ("operations", "monitoring", "outages", "security", "limits")
+    for name in (
+        "operate/operations",
+        "operate/monitoring",
+        "operate/failures",
+        "secure/security",
+        "reference/limits",
+    )
 )
 
 every_page = pytest.mark.parametrize(

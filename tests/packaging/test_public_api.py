@@ -1,4 +1,4 @@
-"""The API in docs/python-api.md stays compatible. Run this file to refresh the pinned list."""
+"""The API in docs/reference/python-api.md stays compatible. Run this file to refresh the pinned list."""
 
 import importlib
 import inspect
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 PINNED = Path(__file__).with_name("public_api.txt")
-PAGE = Path(__file__).parents[2] / "docs" / "python-api.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 
 
 def documented_modules():

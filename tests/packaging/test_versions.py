@@ -34,7 +34,7 @@ def test_every_range_has_a_floor_and_admits_the_tested_version(name):
 def test_repackaged_servers_are_pinned_and_credited(package):
     [pin] = third_party("aquifer-standalone")[package]
     assert pin.operator == "=="
-    assert f"| `{package}` {pin.version} |" in (ROOT / "docs/deployment.md").read_text()
+    assert f"| `{package}` {pin.version} |" in (ROOT / "docs/install/deployment.md").read_text()
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_all_members_have_the_version_that_commands_report():
         ("clients/kafka-plugin/pom.xml", r"^  <version>(.+)</version>"),
         ("deploy/helm/Chart.yaml", r'^(?:version|appVersion): "?([\d.]+)'),
         ("deploy/strimzi/kafka.yaml", r"example.com/aquifer/\S+:(\S+)"),
-        ("docs/kubernetes.md", r"example.com/aquifer/\S+:(\S+)"),
+        ("docs/install/kubernetes.md", r"example.com/aquifer/\S+:(\S+)"),
         ("CHANGELOG.md", r"\A# Changelog\n\n## (\S+)"),
     ],
 )
@@ -77,7 +77,7 @@ def test_the_plugin_pages_give_the_java_that_it_is_compiled_for(page):
 
 def test_the_upgrade_page_gives_the_schema_of_that_version():
     newest = max(file.name[:4] for file in ROOT.glob("services/metadata/**/versions/0*.py"))
-    page = (ROOT / "docs/upgrading.md").read_text()
+    page = (ROOT / "docs/install/upgrading.md").read_text()
     assert re.search(rf"^\| {re.escape(__version__)} \|.*\| {newest} \|", page, re.M)
 
 

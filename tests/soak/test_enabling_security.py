@@ -1,4 +1,4 @@
-"""The steps of "Turn security on without downtime" in docs/security.md: each mixed state does the main job."""
+"""The steps of "Turn security on without downtime" in docs/secure/security.md: each mixed state does the main job."""
 
 from dataclasses import replace
 from functools import partial

@@ -1,4 +1,4 @@
-"""A rolling upgrade from 0.1.0 under load, in the order of docs/upgrading.md, loses nothing.
+"""A rolling upgrade from 0.1.0 under load, in the order of docs/install/upgrading.md, loses nothing.
 
 AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of that release with its .venv; otherwise one is built under build/.
 """

@@ -12,7 +12,7 @@
 
 {{/*
 The component's image tag. Once any component has an `imageTag`, the others stay on the tag that they run.
-A newer chart's appVersion would otherwise upgrade them all, against the order in docs/upgrading.md.
+A newer chart's appVersion would otherwise upgrade them all, against the order in docs/install/upgrading.md.
 */}}
 {{- define "aquifer.imageTag" -}}
 {{- $root := first . -}}

@@ -1,4 +1,4 @@
-"""Plots the `far` figures: python -m bench.far.plot < build/bench.json > docs/far-store.svg"""
+"""Plots the `far` figures: python -m bench.far.plot < build/bench.json > docs/internals/far-store.svg"""
 
 import json
 import sys

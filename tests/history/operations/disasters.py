@@ -124,7 +124,7 @@ def _stopped_for_rebuild(site):
 
 
 async def _rebuild(site, rng):
-    """Follows docs/recovery.md, once `status` asks for it."""
+    """Follows docs/operate/recovery.md, once `status` asks for it."""
     cluster = site.cluster
     await cluster.expect_status(1, "a lost database is unnoticed", "aquifer metadata rebuild")
     await asyncio.gather(*(site.child(name).stop() for name in _stopped_for_rebuild(site)))

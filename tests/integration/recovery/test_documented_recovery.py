@@ -1,4 +1,4 @@
-"""Disasters, each recovered with the command lines read from docs/recovery.md."""
+"""Disasters, each recovered with the command lines read from docs/operate/recovery.md."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""Each rule of docs/diskless.md has a schedule that loses records without it, and none with it."""
+"""Each rule of docs/internals/wal.md has a schedule that loses records without it, and none with it."""
 
 import asyncio
 from dataclasses import replace

@@ -30,7 +30,7 @@ from psycopg.conninfo import make_conninfo
 from sqlalchemy import Text, literal, select
 from sqlalchemy.dialects.postgresql import JSONB
 
-PAGE = (ROOT / "docs/postgresql.md").read_text()
+PAGE = (ROOT / "docs/install/postgresql.md").read_text()
 
 
 def run(dsn, *statements):

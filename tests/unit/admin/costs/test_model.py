@@ -1,4 +1,4 @@
-"""Extents and bills from given answers; the expected figures follow from the formulas in docs/cost.md."""
+"""Extents and bills from given answers; the expected figures follow from the formulas in docs/use/cost.md."""
 
 import pytest
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage

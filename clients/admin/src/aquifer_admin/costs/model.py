@@ -1,4 +1,4 @@
-"""What each topic costs a month, as it is and as another kind. docs/cost.md gives the formulas."""
+"""What each topic costs a month, as it is and as another kind. docs/use/cost.md gives the formulas."""
 
 import math
 from collections.abc import Collection, Mapping, Sequence
@@ -362,7 +362,7 @@ class _Cluster:
 
 
 def _segment_puts_per_s(load: _Load, segment_s: float) -> float:
-    """Segments roll by size or by age, and a copy takes the requests that docs/sizing.md lists."""
+    """Segments roll by size or by age, and a copy takes the requests that docs/install/sizing.md lists."""
     if not load.bytes_per_s:
         return 0
     by_age = min(load.written_partitions / segment_s, load.batches_per_s)

@@ -163,7 +163,7 @@ def _check_supported(
         if (layers & set(words[:2]) and words[0] != "zookeeper") or _UNSUPPORTED.search(lowered):
             raise invalid_setting(
                 key,
-                "this security setting is not supported; correct or remove it (docs/kafka-security.md)",
+                "this security setting is not supported; correct or remove it (docs/secure/kafka-security.md)",
             )
 
 

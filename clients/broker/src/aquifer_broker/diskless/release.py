@@ -1,4 +1,4 @@
-"""When a partition stops needing a WAL file, and when its leader may say so (rules W3, W4 and W6 of docs/diskless.md)."""
+"""When a partition stops needing a WAL file, and when its leader may say so (rules W3, W4 and W6 of docs/internals/wal.md)."""
 
 import asyncio
 from typing import Final

@@ -116,7 +116,7 @@ class Security:
                     "listener_not_secured",
                     listener=address.name,
                     missing=[name for name, present in layers.items() if not present],
-                    remedy="see docs/kafka-security.md, or listen on loopback",
+                    remedy="see docs/secure/kafka-security.md, or listen on loopback",
                 )
             key = f"listener.name.{address.name.lower()}.ssl.client.auth"
             if listener.client_auth != config.client_auth and key not in self._broker.properties:

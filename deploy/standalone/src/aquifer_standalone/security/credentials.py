@@ -183,7 +183,9 @@ class Credentials:
         return {"tls.ca.file": str(self.ca_file), "tls.certificate.file": pem, "tls.key.file": pem}
 
     def _identities(self) -> str:
-        lines = ["# NAME ROLE CREDENTIAL; changes apply without a restart. See docs/security.md."]
+        lines = [
+            "# NAME ROLE CREDENTIAL; changes apply without a restart. See docs/secure/security.md."
+        ]
         return "\n".join(lines + [line for role in Role for line in self._lines_of(role)])
 
     def _lines_of(self, role: Role) -> list[str]:

@@ -1,1 +1,1 @@
-"""Limits on what callers may send and store, one module per subject. `docs/limits.md` lists them all."""
+"""Limits on what callers may send and store, one module per subject. `docs/reference/limits.md` lists them all."""

@@ -10,7 +10,7 @@ class Bound:
     """The most of something that a caller may send or store.
 
     Attributes:
-        name: what is limited, in the words of its row in `docs/limits.md`: "Length of a group id".
+        name: what is limited, in the words of its row in `docs/reference/limits.md`: "Length of a group id".
         unit: what is counted, in the plural: "bytes".
         remedy: a sentence that tells the caller what to do.
     """

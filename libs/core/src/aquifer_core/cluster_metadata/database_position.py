@@ -11,7 +11,9 @@ POSITION_HEADER: Final = "aquifer-database-position"
 RECOVERY_HEADER: Final = "aquifer-recovery"
 """Present in the requests of `aquifer status` and the rebuild, which are served from a database that went back."""
 
-REBUILD_REMEDY: Final = "stop all brokers and run `aquifer metadata rebuild` (docs/recovery.md)"
+REBUILD_REMEDY: Final = (
+    "stop all brokers and run `aquifer metadata rebuild` (docs/operate/recovery.md)"
+)
 
 _TEXT: Final = re.compile(r"(0\d{17})-([0-9a-f]{16})-([0-9a-f]{16})", re.ASCII)
 

@@ -53,7 +53,7 @@ class Unaccounted(NamedTuple):
             yield FindingCode.OFFSETS_MISSING.found_in(
                 where,
                 f"offsets {ranges_text(self.lost)} of {name} are in no segment, journal or in-sync replica",
-                f"restore their objects (docs/recovery.md), or give them up with {accept_command(where.topic, where.partition)}",
+                f"restore their objects (docs/operate/recovery.md), or give them up with {accept_command(where.topic, where.partition)}",
             )
         if self.unjournaled:
             yield FindingCode.JOURNAL_DAMAGED.found_in(

@@ -197,7 +197,7 @@ class GrpcServer:
                     "listening_without_authorization",
                     server=self._name,
                     listen=listen,
-                    risk="any caller that can connect may read and delete data; see docs/security.md",
+                    risk="any caller that can connect may read and delete data; see docs/secure/security.md",
                 )
 
     async def _watch_identities(self) -> None:

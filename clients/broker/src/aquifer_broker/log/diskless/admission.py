@@ -32,7 +32,7 @@ def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
 
 
 def check_above_floor(state: LogState, stored: Coordinates) -> None:
-    """Rule W1 of docs/diskless.md.
+    """Rule W1 of docs/internals/wal.md.
 
     Raises:
         FencedWalFileError: The file's epoch is at or below the floor.

@@ -1,4 +1,4 @@
-"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of docs/diskless.md)."""
+"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of docs/internals/wal.md)."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping

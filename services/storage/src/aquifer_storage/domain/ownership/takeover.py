@@ -91,6 +91,6 @@ class Takeover:
 def _refused(cause: str) -> PreconditionError:
     return PreconditionError(
         f"{cause}. Stop its brokers (for Apache Kafka, its storage services) and repeat."
-        " To rehearse a recovery, set AQUIFER_STORAGE_READ_ONLY=true (docs/recovery.md)",
+        " To rehearse a recovery, set AQUIFER_STORAGE_READ_ONLY=true (docs/operate/recovery.md)",
         reason=ErrorReason.STORE_MISMATCH,
     )

@@ -1,4 +1,4 @@
-"""The WAL file format: sections, footer, trailer. Specified in docs/storage-format.md."""
+"""The WAL file format: sections, footer, trailer. Specified in docs/reference/storage-format.md."""
 
 import hashlib
 import struct
