@@ -10,7 +10,7 @@ from aquifer_core import bounds
 from aquifer_core.bounds.bound import Bound
 from fixtures.deployment.members import ROOT
 
-_TABLE = (ROOT / "docs/reference/limits.md").read_text().partition("## Known limitations")[0]
+_TABLE = (ROOT / "docs/reference/limits.md").read_text().partition("\n## ")[0]
 _ROWS = {
     cells[0]: cells[1:]
     for line in _TABLE.splitlines()

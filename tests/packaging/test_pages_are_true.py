@@ -16,6 +16,7 @@ from aquifer_broker.config.remote_keys import STORAGE_PREFIX
 from aquifer_broker.tiering.plugin_properties import plugin_properties
 from aquifer_client import RemoteRoleConfig
 from aquifer_coordinator.settings import CoordinatorSettings
+from aquifer_core.health.findings import FindingCode
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import refuse_unknown_variables
@@ -69,6 +70,30 @@ def test_links_resolve(page: Path) -> None:
         found = (page.parent / name).resolve() if name else page
         assert found.exists(), target
         assert not anchor or anchor in _anchors(found), target
+
+
+def test_the_index_lists_every_page() -> None:
+    docs = ROOT / "docs"
+    listed = {docs / name for name in re.findall(r"\]\((\S+?)\)", (docs / "README.md").read_text())}
+    unlisted = [page for page in docs.rglob("*.md") if not {page, page.parent} & listed]
+    assert unlisted == [docs / "README.md"]
+
+
+def test_pages_that_messages_and_comments_cite_exist() -> None:
+    missing = [
+        (path, cited)
+        for path in tracked_files()
+        for cited in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text(errors="replace"))
+        if not (ROOT / cited).exists()
+    ]
+    assert missing == []
+
+
+def test_every_finding_has_one_symptom_and_remedy() -> None:
+    page = (ROOT / "docs/operate/failures.md").read_text()
+    table = page.split("\n## Symptoms and findings\n")[1].split("\n## ")[0]
+    cells = re.findall(r"^\| [^|]+ \| ([^|]+) \| [^|]+ \|$", table, re.MULTILINE)
+    assert sorted(re.findall(r"`(\w+)`", " ".join(cells))) == sorted(FindingCode)
 
 
 @every_page
