@@ -3,10 +3,10 @@
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.commands.brokers import drain
 from aquifer_admin.moves import execution
 from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_admin.services.metadata import Metadata
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
@@ -194,13 +194,14 @@ async def test_a_plan_warns_if_a_partition_loses_a_rack(zones):
 async def test_waiting_outlasts_a_metadata_service_that_hangs(service, monkeypatch):
     admin, _, _ = service
     failures = [DeadlineExceededError("no answer"), UnavailableError("restarting")]
+    read_snapshot = Metadata.snapshot
 
     async def after_failures(peer):
         if failures:
             raise failures.pop()
         return await read_snapshot(peer)
 
-    monkeypatch.setattr(execution, "read_snapshot", after_failures)
+    monkeypatch.setattr(Metadata, "snapshot", after_failures)
     monkeypatch.setattr(execution, "_POLL_S", 0)
     options = ConnectionOptions(metadata=(admin.metadata,), manager=(), storage=(), timeout_s=60)
     seen = []

@@ -7,8 +7,8 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer_admin.commands.why import explanation
 from aquifer_admin.output import documents
+from aquifer_admin.segments.explanations import explanation
 
 _PARTITION = partition_pb2.TopicIdPartition(topic_id="A" * 22, topic="orders", partition=3)
 _SEGMENT = segment_pb2.RemoteLogSegmentMetadata(
@@ -51,7 +51,7 @@ def test_an_explanation_of_a_newer_manager_is_shown_with_the_number_of_its_reaso
     newer: Any = 999
     answer = manager_pb2.Explanation(question=newer, reason=newer, text="because", start_offset=7)
     row = explanation(2, answer)
-    assert (row["question"], row["reason"], row["text"]) == ("999", "999", "because")
+    assert (row.question, row.reason, row.text) == ("999", "999", "because")
 
 
 def test_only_finished_segments_count_as_remote() -> None:

@@ -4,7 +4,7 @@ import json
 
 from aquifer_admin.cluster.lookup import find_topic
 from aquifer_admin.kafka.positions import topic_positions
-from aquifer_admin.services.connection import ConnectionOptions, Role, Session
+from aquifer_admin.services.connection import ConnectionOptions, Session
 from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.wire_transactions import WireProducer
 from fixtures.polling import eventually
@@ -45,7 +45,7 @@ async def test_a_read_ends_at_markers_and_open_transactions(coordinated_cluster,
     await aquifer.out("groups", "reset", "jobs", "--to-offset", 1, *create)
     options = ConnectionOptions(metadata=(cluster._metadata,), manager=(), storage=(), timeout_s=60)
     async with Session(options) as session:
-        metadata = session.peer(Role.METADATA)
+        metadata = session.metadata
         positions = await topic_positions(metadata, await find_topic(metadata, "coordinated"))
     assert [(each.group, each.is_share, each.lag(6)) for each in positions] == [
         ("g", False, 1),

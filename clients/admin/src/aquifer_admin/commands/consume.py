@@ -1,26 +1,20 @@
 """`aquifer consume`: prints the records of a topic."""
 
-import time
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
-from aquifer_core.errors import (
-    AquiferError,
-    InvalidRequestError,
-    RemoteResourceNotFoundError,
-    UnavailableError,
-)
+from aquifer_core.errors import AquiferError
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.kafka.cluster import LATEST, KafkaCluster, connect, group_subject
+from aquifer_admin.kafka.cluster import LATEST, connect
+from aquifer_admin.kafka.commits import Commits, idle_group
 from aquifer_admin.kafka.consuming import Reader, Start, find_ranges
-from aquifer_admin.kafka.groups import SHARE, Group, new_group, read_groups, write_offsets
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.errors import print_error
 from aquifer_admin.terminal.kafka_options import (
     BootstrapOption,
     ConfigOption,
@@ -31,34 +25,7 @@ from aquifer_admin.terminal.kafka_options import (
 )
 from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.records import RecordFormat, RecordPrinter
-from aquifer_admin.terminal.render import Report, print_error, progress_by_count
-
-_COMMIT_S: Final = 2.0
-
-
-class _Commits:
-    """Commits a group's offsets after their records are printed. Does nothing without a group."""
-
-    def __init__(self, cluster: KafkaCluster, group: Group | None, topic: str) -> None:
-        self._cluster = cluster
-        self._group = group
-        self._topic = topic
-        self._pending: dict[int, int] = {}
-        self._committed_at = time.monotonic()
-
-    async def note(self, positions: Mapping[int, int]) -> None:
-        """Commits now and then. An outage postpones the commit."""
-        self._pending |= positions
-        if time.monotonic() - self._committed_at > _COMMIT_S:
-            with suppress(UnavailableError):
-                await self.commit()
-            self._committed_at = time.monotonic()
-
-    async def commit(self) -> None:
-        if self._group and self._pending:
-            offsets = {(self._topic, number): at for number, at in self._pending.items()}
-            await write_offsets(self._cluster, self._group, offsets)
-        self._pending.clear()
+from aquifer_admin.terminal.render import Report, progress_by_count
 
 
 def add_to(app: typer.Typer) -> None:
@@ -127,10 +94,11 @@ async def consume(
     printer = RecordPrinter(layout)
     async with connect(session, settings) as cluster:
         found = await cluster.topic(topic)
-        owner = None if group is None else await _idle_group(cluster, group)
+        owner = None if group is None else await idle_group(cluster, group)
         if owner:
             start = Start(
-                resumed={n: at for (name, n), at in owner.offsets.items() if name == topic}
+                resumed={n: at for (name, n), at in owner.offsets.items() if name == topic},
+                group_id=owner.group_id,
             )
         ranges = await find_ranges(
             cluster, found, partition, start, committed=not uncommitted, notify=print_error
@@ -148,7 +116,7 @@ async def consume(
         # Like `head`, a reader may have seen enough.
         with suppress(BrokenPipeError):
             async with reader:
-                commits = _Commits(cluster, owner, topic)
+                commits = Commits(cluster, owner, topic)
                 # A group that cannot commit fails before anything is printed.
                 await commits.note({number: each.start for number, each in ranges.items()})
                 await commits.commit()
@@ -159,7 +127,7 @@ async def consume(
 
 
 async def _copy(
-    reader: Reader, printer: RecordPrinter, commits: _Commits, count: int | None, total: int | None
+    reader: Reader, printer: RecordPrinter, commits: Commits, count: int | None, total: int | None
 ) -> None:
     """The bar counts records, of which `total`, the number of offsets, is an upper bound."""
     with progress_by_count() as progress:
@@ -195,17 +163,3 @@ def _start(offset: str | None) -> Start:
         f"invalid offset {shortened(offset)!r}; use a number, earliest or latest, or --since for a time",
         param_hint="--offset",
     )
-
-
-async def _idle_group(cluster: KafkaCluster, group_id: str) -> Group:
-    group = (await read_groups(cluster, [group_id]))[group_id]
-    if isinstance(group, RemoteResourceNotFoundError):
-        return new_group(group_id)
-    if isinstance(group, AquiferError):
-        raise group
-    if group.kind == SHARE or group.is_active:
-        cause = "is a share group" if group.kind == SHARE else "has members"
-        raise InvalidRequestError(
-            f"{group_subject(group_id)} {cause}; use another --group, or none"
-        )
-    return group

@@ -2,36 +2,33 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError
 from rich.console import RenderableType
 
-from aquifer_admin.kafka.cluster import (
-    EARLIEST,
-    LATEST,
-    KafkaCluster,
-    PartitionKey,
-    by_topic,
-    connect,
-    group_subject,
-)
+from aquifer_admin.kafka.cluster import EARLIEST, LATEST, PartitionKey, by_topic, connect
 from aquifer_admin.kafka.failures import whole
 from aquifer_admin.kafka.groups import (
     Group,
     Member,
     PartitionLag,
-    list_group_ids,
     measure_lag,
-    new_group,
+    read_all_groups,
     read_groups,
     total_lag,
-    write_offsets,
 )
-from aquifer_admin.kafka.resets import Reset, Target, plan_reset
+from aquifer_admin.kafka.resets import (
+    NewGroup,
+    Reset,
+    Target,
+    apply_reset,
+    group_to_reset,
+    partitions_to_reset,
+    plan_reset,
+)
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
@@ -44,7 +41,7 @@ from aquifer_admin.terminal.kafka_options import (
     at_most_one,
 )
 from aquifer_admin.terminal.moments import moment_ms
-from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 
 app = typer.Typer(help="List and describe groups, and reset their offsets.", no_args_is_help=True)
 
@@ -84,13 +81,6 @@ _RESET: Final = (*_PLACE, Column(key="new_offset", header="NEW OFFSET", justify=
 GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The group id.")]
 
 
-class NewGroup(StrEnum):
-    """The groups that a reset can create. Classic and consumer groups share their offsets."""
-
-    CONSUMER = "consumer"
-    SHARE = "share"
-
-
 @command(app, "list")
 async def list_groups(
     session: Session,
@@ -106,22 +96,13 @@ async def list_groups(
     async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
         if topic is not None:
             await cluster.topic(topic)
-        with progress_by_count() as progress:
-            ids = await list_group_ids(cluster)
-            bar = progress.add_task("reading groups", total=len(ids))
-            results = await read_groups(cluster, ids, lambda done: progress.advance(bar, done))
-            groups = [each for each in results.values() if isinstance(each, Group)]
+        with progress_by_count() as bars:
+            groups, failures = await read_all_groups(cluster, as_bars(bars))
             lags = await measure_lag(cluster, groups, topic)
     rows = [
         _summary(group, lags[group.group_id])
         for group in groups
         if topic is None or lags[group.group_id]
-    ]
-    # A group can be deleted after it was listed.
-    failures = [
-        each
-        for each in results.values()
-        if not isinstance(each, Group | RemoteResourceNotFoundError)
     ]
     errors = _messages([*failures, *(each.error for lag in lags.values() for each in lag)])
     return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
@@ -213,20 +194,11 @@ async def reset_group(
     timestamp_ms = end if to_time is None else max(0, moment_ms(to_time))
     target = Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
     async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
-        group = await _group_to_reset(cluster, group_id, create)
-        keys = await _partitions_to_reset(cluster, group, topic, partition)
+        group = await group_to_reset(cluster, group_id, create)
+        keys = await partitions_to_reset(cluster, group, topic, partition)
         plan = await plan_reset(cluster, group, keys, target)
-        offsets = {(e.topic, e.partition): e.new_offset for e in plan if e.new_offset is not None}
-        if not offsets:
-            raise InvalidRequestError(
-                f"{group_subject(group_id)} has no offset to shift there; use a --to option"
-            )
-        if write and group.is_active:
-            raise InvalidRequestError(
-                f"{group_subject(group_id)} has members, so nothing was changed; stop them first"
-            )
         if write:
-            await write_offsets(cluster, group, offsets)
+            await apply_reset(cluster, group, plan)
     return _reset_report(group, plan, written=write)
 
 
@@ -240,33 +212,6 @@ def _settings(
             param_hint="--property",
         )
     return ClientSettings.read(bootstrap, file, properties)
-
-
-async def _group_to_reset(cluster: KafkaCluster, group_id: str, create: NewGroup | None) -> Group:
-    group = (await read_groups(cluster, [group_id]))[group_id]
-    if isinstance(group, RemoteResourceNotFoundError):
-        if create is None:
-            raise RemoteResourceNotFoundError(
-                f"{group.message}, or add --create consumer or --create share", reason=group.reason
-            )
-        return new_group(group_id, is_share=create is NewGroup.SHARE)
-    if isinstance(group, AquiferError):
-        raise group
-    if create is not None and (create is NewGroup.SHARE) != (group.kind == NewGroup.SHARE):
-        raise InvalidRequestError(
-            f"{group_subject(group_id)} exists as a {group.kind} group; omit --create, or use another id"
-        )
-    return group
-
-
-async def _partitions_to_reset(
-    cluster: KafkaCluster, group: Group, topics: list[str] | None, numbers: list[int] | None
-) -> list[PartitionKey]:
-    names = set(topics or by_topic(group.offsets))
-    if not names:
-        raise InvalidRequestError(f"{group_subject(group.group_id)} has no offsets; add --topic")
-    found = whole(await cluster.retrying(names, cluster.topics))
-    return [key for topic in found.values() for key in topic.partitions(numbers)]
 
 
 def _reset_report(group: Group, plan: Sequence[Reset], *, written: bool) -> Report:

@@ -5,17 +5,15 @@ from typing import Annotated
 
 import typer
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer_core.text.amounts import as_bytes, as_duration
 
 from aquifer_admin.cluster.lookup import find_partition
 from aquifer_admin.cluster.managed import find_manager, read_partitions
-from aquifer_admin.cluster.topic_lookup import TopicIdOption
 from aquifer_admin.commands import pauses
 from aquifer_admin.output import documents
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
-from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
 from aquifer_admin.terminal.units import seconds
 
@@ -102,7 +100,9 @@ async def list_partitions(
     topic: Annotated[str | None, typer.Option("--topic", help="Only this topic.")] = None,
 ) -> Report:
     """List the partitions registered with the managers."""
-    rows = await read_partitions(session, topic or "")
+    rows = [
+        documents.partition_state(*each) for each in await read_partitions(session, topic or "")
+    ]
     return Report(
         document={"partitions": rows},
         body=table("Partitions", _LISTED, rows),
@@ -148,14 +148,12 @@ async def run_task(
 ) -> Report:
     """Run a task of a partition now and wait for it."""
     where = await find_partition(session, topic, partition, topic_id)
-    peer, _ = await find_manager(session, where)
-    stub = RemoteLogManagerServiceStub(peer.channel)
-    request = manager_pb2.RunTaskRequest(
+    manager, _ = await find_manager(session, where)
+    answer = await manager.run_task.within(run_timeout)(
         topic_id_partition=where,
         type=manager_pb2.TaskType.Value(f"TASK_TYPE_{task.name}"),
         dry_run=dry_run,
     )
-    answer = await peer.ask(stub.RunTask, request, timeout_s=run_timeout, once=True)
     rows = [documents.task_action(each) for each in answer.actions]
     document = {
         "topic": topic,

@@ -2,28 +2,17 @@
 
 import getpass
 import socket
-from collections.abc import Sequence
-from contextlib import aclosing
-from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from aquifer.common.v1 import partition_pb2
-from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster.lookup import find_topic, in_parallel, partitions_of
-from aquifer_admin.cluster.managed import read_partitions
-from aquifer_admin.cluster.topic_lookup import TopicIdOption
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.segments.pauses import Switched, pause_tasks, read_pauses, resume_tasks
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
-from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 _SWITCHED = (
@@ -58,16 +47,6 @@ OptionalPartition = Annotated[
 ]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Change:
-    """The target of a pause or resume."""
-
-    paused: bool
-    partitions: Sequence[partition_pb2.TopicIdPartition]
-    topics: Sequence[str]
-    reason: str = ""
-
-
 def add_to(app: typer.Typer) -> None:
     """Registers the commands."""
     command(app, "pause")(pause)
@@ -84,8 +63,10 @@ async def pause(
     reason: Annotated[str, typer.Option("--reason", help="Reason to record with the pause.")] = "",
 ) -> Report:
     """Pause copying and expiration on all managers until resumed; survives restarts."""
-    change = await _named(session, topic, partition, topic_id, paused=True, reason=reason)
-    return await _switch(session, topic, partition, change)
+    switched = await pause_tasks(
+        session, topic, partition, topic_id, paused_by=_who(), reason=reason
+    )
+    return _report(topic, partition, switched)
 
 
 async def resume(
@@ -95,121 +76,46 @@ async def resume(
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Resume copying and expiration. A topic-wide pause must be resumed for the whole topic."""
-    try:
-        change = await _named(session, topic, partition, topic_id, paused=False)
-    except RemoteResourceNotFoundError:
-        change = await _left_behind(session, topic, partition)
-        if not (change.partitions or change.topics):
-            raise
-    return await _switch(session, topic, partition, change)
+    return _report(topic, partition, await resume_tasks(session, topic, partition, topic_id))
 
 
 async def list_pauses(session: Session) -> Report:
     """List pauses with their start time, author and reason."""
-    rows = [documents.task_pause(each) for each in await _pauses(session)]
+    rows = [documents.task_pause(each) for each in await read_pauses(session)]
     return Report(
         document={"pauses": rows},
         body=table("Paused", PAUSE_COLUMNS, rows, caption=_WHOLE_TOPICS),
     )
 
 
-async def _pauses(session: Session) -> list[partition_pb2.TaskPause]:
-    peer = session.peer(Role.METADATA)
-    stub = RemoteLogMetadataServiceStub(peer.channel)
-    async with aclosing(
-        peer.read(stub.ListTaskPauses, metadata_pb2.ListTaskPausesRequest())
-    ) as pages:
-        return [pause async for page in pages for pause in page.pauses]
-
-
-async def _named(
-    session: Session,
-    topic: str,
-    partition: int | None,
-    topic_id: str | None,
-    *,
-    paused: bool,
-    reason: str = "",
-) -> _Change:
-    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
-    return _Change(
-        paused=paused,
-        partitions=partitions_of(found, partition) if partition is not None else (),
-        topics=() if partition is not None else (topic,),
-        reason=reason,
-    )
-
-
-async def _left_behind(session: Session, topic: str, partition: int | None) -> _Change:
-    """Pauses of a topic that no longer exists."""
-    left = [each for each in await _pauses(session) if each.topic == topic]
-    return _Change(
-        paused=False,
-        partitions=[
-            each.partition
-            for each in left
-            if each.HasField("partition") and partition in (None, each.partition.partition)
-        ],
-        topics=[
-            each.topic for each in left if not each.HasField("partition") and partition is None
-        ],
-    )
-
-
-async def _switch(session: Session, topic: str, partition: int | None, change: _Change) -> Report:
-    """Notify every manager. Unreachable ones learn of the change once another has persisted it."""
-    answers = await in_parallel(_told(peer, change) for peer in session.replicas(Role.MANAGER))
-    failed = [(peer, error) for peer, _, error in answers if error is not None]
-    reached = [(peer, durable) for peer, durable, error in answers if error is None]
-    if not reached:
-        raise failed[0][1]
+def _report(topic: str, partition: int | None, switched: Switched) -> Report:
     rows = [
-        {key: row[key] for key in ("topic", "partition", "paused", "manager")}
-        for row in await read_partitions(session, topic, [peer for peer, _ in reached])
-        if partition in (None, row["partition"])
+        {
+            "topic": each.name[0],
+            "partition": each.name[1],
+            "paused": each.state.paused,
+            "manager": each.manager,
+        }
+        for each in switched.partitions
     ]
-    durable = all(each for _, each in reached)
-    untold: list[Document] = [
-        {"manager": peer.address, "error_reason": error.reason.value, "error": error.message}
-        for peer, error in failed
+    untold = [
+        {"manager": address, "error_reason": error.reason.value, "error": error.message}
+        for address, error in switched.untold
     ]
-    # A partition of a paused topic stays paused until the topic is resumed: report the actual
-    # state.
-    done = not untold and all(row["paused"] is change.paused for row in rows)
     document: Document = {
         "topic": topic,
         "partition": partition,
-        "paused": change.paused,
-        "durable": durable,
+        "paused": switched.paused,
+        "durable": switched.durable,
         "partitions": rows,
         "untold": untold,
     }
     parts = [table("Tasks", _SWITCHED, rows)]
-    if not durable:
+    if not switched.durable:
         parts.append(_IN_MEMORY)
     if untold:
         parts.append(table("Not notified", _UNTOLD, untold))
-    return Report(document=document, body=stacked(*parts), exit_code=int(not done))
-
-
-async def _told(peer: Peer, change: _Change) -> tuple[Peer, bool, AquiferError | None]:
-    """Notify one manager; return whether the change is durable, or the error."""
-    stub = RemoteLogManagerServiceStub(peer.channel)
-    try:
-        if change.paused:
-            wanted = manager_pb2.PauseTasksRequest(
-                partitions=change.partitions,
-                topics=change.topics,
-                paused_by=_who(),
-                reason=change.reason,
-            )
-            return peer, (await peer.ask(stub.PauseTasks, wanted)).durable, None
-        unwanted = manager_pb2.ResumeTasksRequest(
-            partitions=change.partitions, topics=change.topics
-        )
-        return peer, (await peer.ask(stub.ResumeTasks, unwanted)).durable, None
-    except AquiferError as error:
-        return peer, False, error
+    return Report(document=document, body=stacked(*parts), exit_code=int(not switched.is_done))
 
 
 def _who() -> str:

@@ -26,6 +26,7 @@ from aquifer_admin.services.blocking import in_thread
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.errors import print_error
 from aquifer_admin.terminal.kafka_options import (
     BootstrapOption,
     ConfigOption,
@@ -34,14 +35,7 @@ from aquifer_admin.terminal.kafka_options import (
     at_most_one,
     separator_bytes,
 )
-from aquifer_admin.terminal.render import (
-    Column,
-    Report,
-    print_error,
-    progress_by_bytes,
-    stacked,
-    table,
-)
+from aquifer_admin.terminal.render import Column, Report, progress_by_bytes, stacked, table
 
 _CHUNK_BYTES: Final = 256 << 10
 _CHECK_S: Final = 0.2

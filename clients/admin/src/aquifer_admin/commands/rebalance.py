@@ -6,14 +6,12 @@ import typer
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.config.topic import is_coordinated
 
-from aquifer_admin.cluster.lookup import read_snapshot, topic_in
-from aquifer_admin.moves.load import drained_brokers
-from aquifer_admin.moves.min_insync import read_min_insync_replicas
-from aquifer_admin.moves.plan import Goal
-from aquifer_admin.moves.proposal import propose
-from aquifer_admin.services.connection import Role, Session
-from aquifer_admin.terminal import move_operation as operation
+from aquifer_admin.moves.operation import cancel_moves, carry_out, preview
+from aquifer_admin.moves.proposal import propose, rebalancing_goal
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.move_options import Apply, NoWait, Throttle
+from aquifer_admin.terminal.move_reports import cancellation_report, moves_report, progress_of_moves
 from aquifer_admin.terminal.render import Report
 
 
@@ -38,9 +36,9 @@ async def rebalance(
             help="Add or drop replicas of the named topics, and move no others.",
         ),
     ] = None,
-    apply: operation.Apply = False,
-    throttle: operation.Throttle = None,
-    no_wait: operation.NoWait = False,
+    apply: Apply = False,
+    throttle: Throttle = None,
+    no_wait: NoWait = False,
     cancel: Annotated[
         bool, typer.Option("--cancel", help="Undo the moves that are in progress instead.")
     ] = False,
@@ -53,30 +51,19 @@ async def rebalance(
         raise typer.BadParameter("--cancel takes neither --replication-factor nor --throttle")
     if replication_factor and not topics:
         raise typer.BadParameter("--replication-factor needs --topic")
-    metadata = session.peer(Role.METADATA)
-    snapshot = await read_snapshot(metadata)
-    named = [topic_in(snapshot, each) for each in topics or ()]
-    goal = Goal(
-        topics=frozenset(topics or ()),
-        drained=drained_brokers(snapshot),
-        replication_factor=replication_factor,
-        min_insync_replicas={
-            each.name: await read_min_insync_replicas(metadata, snapshot, each, replication_factor)
-            for each in named
-            if replication_factor and not is_coordinated(each.configs)
-        },
-        balance=replication_factor is None,
-    )
+    snapshot = await session.metadata.snapshot()
+    goal = await rebalancing_goal(session.metadata, snapshot, topics or (), replication_factor)
     if cancel:
-        return await operation.cancel(
+        cancelled = await cancel_moves(
             session, snapshot, lambda move: goal.covers(move.topic), apply=apply
         )
+        return cancellation_report(cancelled)
     proposal = await propose(session, snapshot, goal, throttle)
     if apply:
-        outcome = await operation.carry_out(session, proposal, wait=not no_wait)
+        outcome = await carry_out(session, proposal, None if no_wait else progress_of_moves)
     else:
-        outcome = await operation.preview(session, snapshot, proposal)
+        outcome = await preview(session, snapshot, proposal)
     notes = []
-    if any(is_coordinated(each.configs) for each in named or snapshot.topics):
+    if any(is_coordinated(each.configs) for each in snapshot.topics if goal.covers(each.name)):
         notes.append("Coordinated topics need no moves: they follow the running brokers.")
-    return operation.report(proposal, outcome, *notes)
+    return moves_report(proposal, outcome, *notes)

@@ -3,36 +3,37 @@
 from typing import Annotated
 
 import typer
-from aquifer.common.v1 import segment_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.cluster.lookup import read_segments_of_all
-from aquifer_admin.cluster.topic_lookup import TopicIdOption, locate_partitions
+from aquifer_admin.cluster.topic_lookup import locate_partitions
 from aquifer_admin.output import documents
-from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
 from aquifer_admin.segments.lookup import (
     FINISHED,
-    check_id,
-    deleted_partition,
+    find_history,
+    find_manifest,
     find_segment,
     finished_segments,
-    partitions_to_search,
-    unknown_segment,
 )
 from aquifer_admin.segments.rewrapping import rewrap_segments
 from aquifer_admin.segments.verification import verify_segments
 from aquifer_admin.segments.warming import warm_segments
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
-from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.moments import moment_ms
-from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    as_bars,
+    details,
+    progress_by_bytes,
+    progress_by_count,
+    stacked,
+    table,
+)
+from aquifer_admin.terminal.segment_reports import rewrapped_report, verified_report, warmed_report
 from aquifer_admin.terminal.units import size_up_to
 
 app = typer.Typer(
@@ -111,9 +112,8 @@ async def list_segments(
     ] = None,
 ) -> Report:
     """List a topic's remote segments in any state, now or at a past time (--at)."""
-    peer = session.peer(Role.METADATA)
     found = await locate_partitions(session, topic, partition, topic_id)
-    listings = await read_segments_of_all(peer, found, at_ms)
+    listings = await read_segments_of_all(session.metadata, found, at_ms)
     rows = [documents.segment(each) for listing in listings for each in listing]
     ids = sorted({row["topic_id"] for row in rows} or {where.topic_id for where in found})
     only_id = ids[0] if len(ids) == 1 else None
@@ -131,17 +131,9 @@ async def describe(
 ) -> Report:
     """Show the metadata and manifest of a segment."""
     metadata = await find_segment(session, segment_id, topic, partition)
-    peer = session.peer(Role.STORAGE)
-    stub = RemoteStorageServiceStub(peer.channel)
+    manifest = await find_manifest(session, metadata)
     row = documents.segment(metadata)
-    stored: Document | None = None
-    try:
-        request = storage_pb2.DescribeSegmentRequest(metadata=metadata)
-        answer = await peer.ask(stub.DescribeSegment, request)
-        stored = documents.stored_segment(answer.segment)
-    except RemoteResourceNotFoundError:
-        # A finding, not a lookup failure: metadata and store disagree, or the copy is incomplete.
-        stored = None
+    stored = None if manifest is None else documents.stored_segment(manifest)
     missing = stored is None and metadata.state == FINISHED
     body = stacked(
         details("Segment", _DESCRIBED, row),
@@ -163,28 +155,15 @@ async def history(
     partition: PartitionOption = None,
 ) -> Report:
     """Show every state change of a segment, even a deleted one."""
-    check_id(segment_id)
-    peer = session.peer(Role.METADATA)
-    stub = RemoteLogMetadataServiceStub(peer.channel)
-    searched = (
-        await partitions_to_search(session, topic, partition)
-        if topic_id is None
-        else [deleted_partition(topic, topic_id, partition)]
-    )
-    for where in searched:
-        named = segment_pb2.RemoteLogSegmentId(topic_id_partition=where, id=segment_id)
-        request = metadata_pb2.GetSegmentHistoryRequest(segment_id=named)
-        events = (await peer.ask(stub.GetSegmentHistory, request)).events
-        if events:
-            rows = [documents.segment_event(each) for each in events]
-            document = {
-                "segment_id": segment_id,
-                "topic": where.topic,
-                "partition": where.partition,
-                "events": rows,
-            }
-            return Report(document=document, body=table(f"History of {segment_id}", _EVENT, rows))
-    raise unknown_segment(segment_id)
+    where, events = await find_history(session, segment_id, topic, partition, topic_id)
+    rows = [documents.segment_event(each) for each in events]
+    document = {
+        "segment_id": segment_id,
+        "topic": where.topic,
+        "partition": where.partition,
+        "events": rows,
+    }
+    return Report(document=document, body=table(f"History of {segment_id}", _EVENT, rows))
 
 
 @command(app, "verify")
@@ -209,7 +188,12 @@ async def verify(
         if segment_ids
         else await finished_segments(session, str(topic), partition, topic_id)
     )
-    return await verify_segments(session, chosen)
+    with progress_by_bytes() as bars:
+        bar = bars.add_task("verifying", total=None)
+        outcomes = await verify_segments(
+            session, chosen, lambda done, total: bars.update(bar, completed=done, total=total)
+        )
+    return verified_report(outcomes)
 
 
 @command(app, "rewrap")
@@ -220,9 +204,10 @@ async def rewrap(
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Rewrap a topic's data keys with the active key, without rewriting data. Run it before retiring a key."""
-    return await rewrap_segments(
-        session, await finished_segments(session, topic, partition, topic_id)
-    )
+    chosen = await finished_segments(session, topic, partition, topic_id)
+    with progress_by_count() as bars:
+        outcomes = await rewrap_segments(session, chosen, as_bars(bars))
+    return rewrapped_report(outcomes)
 
 
 @command(app, "warm")
@@ -249,4 +234,6 @@ async def warm(
 ) -> Report:
     """Preload segments into the storage service's caches, as space allows."""
     chosen = [await find_segment(session, each, topic, partition) for each in segment_ids]
-    return await warm_segments(session, chosen, start_position, end_position)
+    with progress_by_bytes() as bars:
+        outcomes = await warm_segments(session, chosen, start_position, end_position, as_bars(bars))
+    return warmed_report(outcomes)

@@ -1,19 +1,15 @@
 """`aquifer store`: object store compatibility checks."""
 
-from contextlib import aclosing
 from typing import Annotated
 
 import typer
-from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_word
 
 from aquifer_admin.output import documents
-from aquifer_admin.output.documents import Document
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.store.binding import adopt_store, share_store
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
 
@@ -44,14 +40,7 @@ async def adopt(
 
     Segments that the store lacks stay unreadable, and storage services on any other store stop copying and deleting.
     """
-    peer = session.peer(Role.METADATA)
-    stub = RemoteStoreServiceStub(peer.channel)
-    current = await peer.ask(stub.GetStoreBinding, store_pb2.GetStoreBindingRequest())
-    previous = current.binding if current.HasField("binding") else None
-    request = store_pb2.PutStoreBindingRequest(
-        binding=store_pb2.StoreBinding(location=location), expected=previous
-    )
-    await peer.ask(stub.PutStoreBinding, request)
+    previous = await adopt_store(session.metadata, location)
     undo = f" To undo this, adopt {shell_word(previous.location)}." if previous else ""
     return Report(
         document={
@@ -68,12 +57,7 @@ async def share(session: Session) -> Report:
 
     If it replaces a lost database, run `aquifer metadata rebuild` instead: the new cluster has none of the old one's topics.
     """
-    peer = session.peer(Role.METADATA)
-    stub = RemoteStoreServiceStub(peer.channel)
-    owner = await peer.ask(stub.DescribeOwner, store_pb2.DescribeOwnerRequest())
-    await peer.ask(
-        stub.AdmitNewCluster, store_pb2.AdmitNewClusterRequest(cluster_id=owner.cluster_id)
-    )
+    owner = await share_store(session.metadata)
     result = (
         "may share its store now. Start its brokers" if owner.is_new else "already uses its store"
     )
@@ -90,19 +74,17 @@ async def check(session: Session) -> Report:
     Covers read-after-write, ranges, checksums, large requests, long keys, multipart uploads, listings,
     deletion, conditional writes and clock skew. Writes and deletes a few objects under .aquifer-check/.
     """
-    peer = session.peer(Role.STORAGE)
-    stub = RemoteStorageServiceStub(peer.channel)
-    request = storage_pb2.CheckStoreRequest()
-    rows: list[Document] = []
+    checks = session.storage.check_store.within(session.options.timeout_s + _SUITE_S)
+    results = []
     with progress_by_count() as progress:
         bar = progress.add_task("checking", total=None)
-        answers = peer.read(stub.CheckStore, request, timeout_s=peer.timeout_s + _SUITE_S)
-        async with aclosing(answers) as results:
-            async for result in results:
-                rows.append(documents.store_check(result))
+        async with checks.open() as answers:
+            async for result in answers:
+                results.append(result)
                 progress.update(bar, completed=result.number, total=result.total)
-    failed = [row["check"] for row in rows if row["outcome"] == "failed"]
-    degraded = [row["check"] for row in rows if row["outcome"] == "degraded"]
+    failed = [each.name for each in results if each.outcome == storage_pb2.CHECK_OUTCOME_FAILED]
+    degraded = [each.name for each in results if each.outcome == storage_pb2.CHECK_OUTCOME_DEGRADED]
+    rows = list(map(documents.store_check, results))
     return Report(
         document={"ok": not failed, "failed": failed, "degraded": degraded, "checks": rows},
         body=table("Store", _CHECK, rows, caption=_verdict(failed, degraded)),

@@ -1,23 +1,19 @@
 """`aquifer wal`: the WAL files of diskless topics, and what keeps them from being deleted."""
 
-from heapq import merge
-from itertools import islice
+from dataclasses import asdict, fields
 from typing import Annotated, Final
 
 import typer
-from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
-from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.text.amounts import as_bytes, as_duration
 
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_text
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
-from aquifer_admin.wal.epochs import DELETABLE, PINNED, Epoch, read_coordinated_wal
-from aquifer_admin.wal.files import describe_wal, recorded_files
-from aquifer_admin.wal.pins import WAITING_FOR, pin_document, read_leader_pins
+from aquifer_admin.wal.epochs import DELETABLE, PINNED, Epoch
+from aquifer_admin.wal.inventory import read_inventory
+from aquifer_admin.wal.pins import WAITING_FOR
 
 _NAMED_PARTITIONS: Final = 4
 
@@ -88,45 +84,16 @@ async def wal(
         if not yes:
             raise typer.BadParameter("--release deletes records permanently; add --yes")
         return await _release(session, release)
-    found = await describe_wal(session)
-    coordinated = await read_coordinated_wal(session)
-    pins = await read_leader_pins(session)
-    pins += [{**pin_document(each), "files": count} for each, count in coordinated.pins]
-    now_ms = SystemClock().now_ms()
-    epochs = [_epoch_document(each, now_ms) for each in coordinated.epochs]
-    ages = [each["oldest_age_ms"] for each in epochs] + [found.oldest_age_ms] * bool(found.files)
-    summary: Document = {
-        "file_count": found.files + sum(each["files"] for each in epochs),
-        "size_bytes": found.size_bytes + sum(each["size_bytes"] for each in epochs),
-        "oldest_age_ms": max(ages, default=None),
-        "epoch": found.epoch,
-        "floor": found.floor,
-        "suspended": found.suspended,
-    }
-    recorded = (
-        (file, "leader", [f"{each.topic}-{each.partition}" for each in file.partitions])
-        for file in await recorded_files(session, limit)
-    )
-    listed = (
-        (file, "coordinator", each.pinned_by) for each in coordinated.epochs for file in each.files
-    )
-    files: list[Document] = [
-        {
-            "file": str(file.id),
-            "diskless_mode": mode,
-            "size_bytes": file.size_bytes,
-            "age_ms": max(0, now_ms - file.created_ms),
-            "pinned_by": pinned_by,
-        }
-        for file, mode, pinned_by in islice(
-            merge(recorded, listed, key=lambda each: each[0].id.epoch), limit or None
-        )
-    ]
+    found = await read_inventory(session, limit)
+    summary, pins = asdict(found.summary), list(map(asdict, found.pins))
+    # The files of an epoch share one long `pinned_by`, which `asdict` would copy for each.
+    files = [{each.name: getattr(file, each.name) for each in fields(file)} for file in found.files]
+    epochs = [_epoch_document(each, found.now_ms) for each in found.epochs]
     oldest_pins = sorted(pins, key=lambda pin: -pin["oldest_age_ms"])[: limit or None]
     parts = [
         details("WAL", _SUMMARY, summary),
         table("Pins", _PINS, oldest_pins, caption=_caption(limit, len(pins))),
-        table("Files", _FILES, files, caption=_caption(limit, summary["file_count"])),
+        table("Files", _FILES, files, caption=_caption(limit, found.summary.file_count)),
     ]
     if epochs:
         title, caption = "Epochs of coordinated topics", _caption(limit, len(epochs))
@@ -143,8 +110,8 @@ def _epoch_document(epoch: Epoch, now_ms: int) -> Document:
     return {
         "epoch": epoch.number,
         "files": len(epoch.files),
-        "size_bytes": sum(each.size_bytes for each in epoch.files),
-        "oldest_age_ms": max(0, now_ms - min(each.created_ms for each in epoch.files)),
+        "size_bytes": epoch.size_bytes,
+        "oldest_age_ms": epoch.oldest_age_ms(now_ms),
         "pinned_by": epoch.pinned_by,
         "reason": epoch.reason,
         "waiting_for": _EPOCH_WAITING_FOR[epoch.reason],
@@ -152,9 +119,7 @@ def _epoch_document(epoch: Epoch, now_ms: int) -> Document:
 
 
 async def _release(session: Session, topic_id: str) -> Report:
-    peer = session.peer(Role.METADATA)
-    stub = WalMetadataServiceStub(peer.channel)
-    response = await peer.ask(stub.ReleaseWalTopic, pb.ReleaseWalTopicRequest(topic_id=topic_id))
+    response = await session.metadata.release_wal_topic(topic_id=topic_id)
     return Report(
         document={"topic_id": topic_id, "released": response.released},
         body=stacked(f"Released {response.released} pins of topic {topic_id}."),

@@ -29,10 +29,10 @@ from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
 from confluent_kafka import KafkaError
 
-from aquifer_admin.cluster.lookup import in_parallel, read_snapshot
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.failures import UnreachableError, extended, refusal, whole
 from aquifer_admin.kafka.settings import CLIENT_ID, Address, ClientSettings, Security, address_text
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 
 if TYPE_CHECKING:
     from aquifer_admin.kafka.wire import Connections
@@ -349,7 +349,7 @@ async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results
 
 async def _snapshot(session: Session) -> ClusterSnapshot:
     try:
-        return await read_snapshot(session.peer(Role.METADATA))
+        return await session.metadata.snapshot()
     except AquiferError as error:
         raise extended(error, "with --bootstrap the service is not needed") from error
 

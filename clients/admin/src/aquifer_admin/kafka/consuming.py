@@ -15,6 +15,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     UnavailableError,
 )
+from aquifer_core.text.escaping import shell_arguments
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
@@ -38,17 +39,18 @@ _IGNORED: Final = (KafkaError.GROUP_AUTHORIZATION_FAILED, *_TOPIC_GONE, *_TRANSI
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """Where to begin in each partition. At most one field is set; without one, at the log start.
+    """Where to begin in each partition. At most one place is given; without one, at the log start.
 
     Attributes:
         offset: a negative one counts back from the end.
         timestamp_ms: a time, or `LATEST`.
-        resumed: a group's offsets by partition.
+        resumed: the offsets of `group_id`, by partition.
     """
 
     offset: int | None = None
     timestamp_ms: int | None = None
     resumed: Mapping[int, int] = field(default_factory=dict)
+    group_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,9 +103,10 @@ async def find_ranges(
             )
         wanted = {number: min(start.offset, end) for number, end in highest.items()}
     elif past := [number for number, at in wanted.items() if at > highest[number]]:
+        reset = f"--topic {topic.name} --partition {past[0]} --to-latest --apply"
         raise OffsetOutOfRangeError(
             f"the group's offset {wanted[past[0]]} is past the end of {topic.name}-{past[0]};"
-            " move it with `aquifer groups reset`"
+            f" move it with `aquifer groups reset {shell_arguments(start.group_id, options=reset)}`"
         )
     if late := [number for number, at in wanted.items() if at < firsts[number]]:
         notify(_deleted(topic.name, late[0], wanted[late[0]], firsts[late[0]]) + _others(late))
@@ -206,7 +209,7 @@ class Reader:
                     number = min(now)
                     raise DeadlineExceededError(
                         f"{self._topic.name}-{number} returned nothing at offset {now[number]} for {patience_s:g} s;"
-                        f" see `aquifer why {self._topic.name} {number} --offset {now[number]}`, or increase --timeout"
+                        f" see `aquifer why {shell_arguments(self._topic.name, number, options=f'--offset {now[number]}')}`, or increase --timeout"
                     )
                 deadline, seen = time.monotonic() + patience_s, now
 

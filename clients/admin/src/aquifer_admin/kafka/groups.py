@@ -20,6 +20,7 @@ from aquifer_admin.kafka.cluster import (
 )
 from aquifer_admin.kafka.failures import UnsupportedError, extended, refusal, whole
 from aquifer_admin.kafka.settings import Address
+from aquifer_admin.output.progress import Progress, unobserved
 
 SHARE: Final = "share"
 
@@ -130,6 +131,17 @@ async def read_groups(
         if advance:
             advance(len(some))
     return results
+
+
+async def read_all_groups(
+    cluster: KafkaCluster, progress: Progress = unobserved
+) -> tuple[list[Group], list[AquiferError]]:
+    """The groups in order, and the errors of those that cannot be read."""
+    ids = await list_group_ids(cluster)
+    results = (await read_groups(cluster, ids, progress("reading groups", len(ids)))).values()
+    # A group can be deleted after it was listed.
+    errors = [each for each in results if not isinstance(each, Group | RemoteResourceNotFoundError)]
+    return [each for each in results if isinstance(each, Group)], errors
 
 
 async def measure_lag(

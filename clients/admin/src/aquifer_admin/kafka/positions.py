@@ -3,23 +3,21 @@
 A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
 
 _PAGE_SIZE: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Position:
+class GroupOffset:
     """A group's place in a partition.
 
     Attributes:
@@ -39,44 +37,44 @@ class Position:
         return max(0, end_offset - self.offset - self.completed)
 
 
-async def topic_positions(metadata: Peer, topic: cluster_pb2.Topic) -> list[Position]:
-    """The positions of all classic, consumer and share groups, by group and partition."""
-    cluster = ClusterMetadataServiceStub(metadata.channel)
-    states = GroupStateServiceStub(metadata.channel)
-    committing = await _group_ids(metadata, cluster.ListGroups, cluster_pb2.ListGroupsRequest)
-    stored = await _group_ids(metadata, states.ListGroupStates, state_pb2.ListGroupStatesRequest)
+async def topic_positions(metadata: Metadata, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+    """The offsets of all classic, consumer and share groups, by group and partition."""
+    committing = await _group_ids(metadata.list_groups)
+    stored = await _group_ids(metadata.list_group_states)
     # A share group commits no offsets.
     found = await in_parallel(
         (_committed if group in committing else _shared)(metadata, group, topic)
         for group in sorted(committing | stored)
     )
-    return [position for positions in found for position in positions]
+    return [offset for offsets in found for offset in offsets]
 
 
-async def _group_ids(metadata: Peer, method: Any, request: Callable[..., Any]) -> set[str]:
+async def _group_ids(
+    listing: Callable[
+        ..., Awaitable[cluster_pb2.ListGroupsResponse | state_pb2.ListGroupStatesResponse]
+    ],
+) -> set[str]:
     found: list[str] = []
     while True:
         after = found[-1] if found else ""
-        page = await metadata.ask(method, request(page_size=_PAGE_SIZE, after=after))
+        page = await listing(page_size=_PAGE_SIZE, after=after)
         found += page.group_ids
         if not page.has_more:
             return set(found)
 
 
-async def _committed(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> list[Position]:
-    stub = ClusterMetadataServiceStub(metadata.channel)
-    found: list[Position] = []
+async def _committed(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+    found: list[GroupOffset] = []
     while True:
-        request = cluster_pb2.FetchOffsetsRequest(
+        page = await metadata.fetch_offsets(
             group_id=group,
             page_size=min(_PAGE_SIZE, len(topic.partitions) + 1),
             after=cluster_pb2.TopicPartition(
                 topic=topic.name, partition=found[-1].partition if found else -1
             ),
         )
-        page = await metadata.ask(stub.FetchOffsets, request)
         found += (
-            Position(group=group, topic=topic.name, partition=each.partition, offset=each.offset)
+            GroupOffset(group=group, topic=topic.name, partition=each.partition, offset=each.offset)
             for each in page.offsets
             if each.topic == topic.name
         )
@@ -84,17 +82,13 @@ async def _committed(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> li
             return [each for each in found if each.offset >= 0]
 
 
-async def _shared(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> list[Position]:
-    stub = GroupStateServiceStub(metadata.channel)
-    found: list[Position] = []
+async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+    found: list[GroupOffset] = []
     after = None
     while True:
-        request = state_pb2.ListShareStatesRequest(
-            group_id=group, page_size=_PAGE_SIZE, after=after
-        )
-        page = await metadata.ask(stub.ListShareStates, request)
+        page = await metadata.list_share_states(group_id=group, page_size=_PAGE_SIZE, after=after)
         found += (
-            Position(
+            GroupOffset(
                 group=group,
                 topic=topic.name,
                 partition=state.partition,
@@ -113,3 +107,6 @@ async def _shared(metadata: Peer, group: str, topic: cluster_pb2.Topic) -> list[
             return found
         last = page.states[-1]
         after = state_pb2.ShareState(topic_id=last.topic_id, partition=last.partition)
+
+
+Position = GroupOffset

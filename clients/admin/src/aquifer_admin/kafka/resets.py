@@ -1,11 +1,28 @@
-"""Works out the offsets to which a group is reset."""
+"""Resets the offsets of a group."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, PartitionKey
+from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
+
+from aquifer_admin.kafka.cluster import (
+    EARLIEST,
+    LATEST,
+    KafkaCluster,
+    PartitionKey,
+    by_topic,
+    group_subject,
+)
 from aquifer_admin.kafka.failures import whole
-from aquifer_admin.kafka.groups import Group
+from aquifer_admin.kafka.groups import Group, new_group, read_groups, write_offsets
+
+
+class NewGroup(StrEnum):
+    """The groups that a reset can create. Classic and consumer groups share their offsets."""
+
+    CONSUMER = "consumer"
+    SHARE = "share"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +57,35 @@ class Reset:
     is_clamped: bool
 
 
+async def group_to_reset(cluster: KafkaCluster, group_id: str, create: NewGroup | None) -> Group:
+    """The existing group, or with `create` one that `apply_reset` will create."""
+    group = (await read_groups(cluster, [group_id]))[group_id]
+    if isinstance(group, RemoteResourceNotFoundError):
+        if create is None:
+            raise RemoteResourceNotFoundError(
+                f"{group.message}, or add --create consumer or --create share", reason=group.reason
+            )
+        return new_group(group_id, is_share=create is NewGroup.SHARE)
+    if isinstance(group, AquiferError):
+        raise group
+    if create is not None and (create is NewGroup.SHARE) != (group.kind == NewGroup.SHARE):
+        raise InvalidRequestError(
+            f"{group_subject(group_id)} exists as a {group.kind} group; omit --create, or use another id"
+        )
+    return group
+
+
+async def partitions_to_reset(
+    cluster: KafkaCluster, group: Group, topics: list[str] | None, numbers: list[int] | None
+) -> list[PartitionKey]:
+    """By default, all partitions of the topics in which the group has offsets."""
+    names = set(topics or by_topic(group.offsets))
+    if not names:
+        raise InvalidRequestError(f"{group_subject(group.group_id)} has no offsets; add --topic")
+    found = whole(await cluster.retrying(names, cluster.topics))
+    return [key for topic in found.values() for key in topic.partitions(numbers)]
+
+
 async def plan_reset(
     cluster: KafkaCluster, group: Group, partitions: Collection[PartitionKey], target: Target
 ) -> list[Reset]:
@@ -47,6 +93,7 @@ async def plan_reset(
 
     Raises:
         AquiferError: the offsets of a partition are unavailable.
+        InvalidRequestError: there is no offset to shift.
     """
     starts = whole(await cluster.offsets(partitions, EARLIEST))
     ends = whole(await cluster.offsets(partitions, LATEST))
@@ -61,6 +108,10 @@ async def plan_reset(
         found = whole(await cluster.offsets(partitions, target.timestamp_ms))
         # The ends were read first, so a record that arrives during the search is not skipped.
         wanted = {key: ends[key] if at < 0 else min(at, ends[key]) for key, at in found.items()}
+    if wanted.keys().isdisjoint(partitions):
+        raise InvalidRequestError(
+            f"{group_subject(group.group_id)} has no offset to shift there; use a --to option"
+        )
 
     def reset(key: PartitionKey) -> Reset:
         new = min(max(wanted[key], starts[key]), ends[key]) if key in wanted else None
@@ -75,3 +126,17 @@ async def plan_reset(
         )
 
     return [reset(key) for key in sorted(partitions)]
+
+
+async def apply_reset(cluster: KafkaCluster, group: Group, plan: Sequence[Reset]) -> None:
+    """Writes the new offsets.
+
+    Raises:
+        InvalidRequestError: the group has members.
+    """
+    if group.is_active:
+        raise InvalidRequestError(
+            f"{group_subject(group.group_id)} has members, so nothing was changed; stop them first"
+        )
+    offsets = {(e.topic, e.partition): e.new_offset for e in plan if e.new_offset is not None}
+    await write_offsets(cluster, group, offsets)

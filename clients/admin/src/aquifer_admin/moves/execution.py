@@ -4,14 +4,13 @@ import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 
-from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 
 _PARTITIONS_PER_CALL = 1_000
 _POLL_S = 1.0
@@ -19,30 +18,31 @@ _PATIENCE_S = 60.0
 """How long moves may be blocked, or the metadata service away: enough for a restart."""
 
 
-async def set_throttle(metadata: Peer, bytes_per_s: int) -> None:
+async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
     """Limits all moves."""
     await _set_broker_config(metadata, "", THROTTLE_CONFIG, str(bytes_per_s))
 
 
-async def lift_unused_throttle(metadata: Peer) -> None:
+async def lift_unused_throttle(metadata: Metadata) -> None:
     """Removes the limit, unless a partition is moving."""
-    snapshot = await read_snapshot(metadata)
+    snapshot = await metadata.snapshot()
     is_moving = any(each.target_replicas for topic in snapshot.topics for each in topic.partitions)
     if throttle_of(snapshot) is not None and not is_moving:
         await _set_broker_config(metadata, "", THROTTLE_CONFIG, None)
 
 
-async def mark_drained(metadata: Peer, broker_id: int, *, drained: bool) -> None:
+async def mark_drained(metadata: Metadata, broker_id: int, *, drained: bool) -> None:
     """Keeps new replicas off a broker, or admits them again."""
     await _set_broker_config(metadata, str(broker_id), DRAINED_CONFIG, "true" if drained else None)
 
 
-async def reassign(metadata: Peer, targets: Mapping[TopicPartition, Sequence[int]]) -> list[str]:
+async def reassign(
+    metadata: Metadata, targets: Mapping[TopicPartition, Sequence[int]]
+) -> list[str]:
     """Starts moves; an empty target cancels one. Returns a line for each reason of a refusal."""
-    stub = ClusterMetadataServiceStub(metadata.channel)
     refused: dict[str, list[TopicPartition]] = {}
     for batch in _batches(list(targets)):
-        request = pb.ReassignPartitionsRequest(
+        answer = await metadata.reassign_partitions(
             reassignments=[
                 pb.PartitionReassignment(
                     topic=each.topic, partition=each.partition, replicas=targets[each]
@@ -51,7 +51,6 @@ async def reassign(metadata: Peer, targets: Mapping[TopicPartition, Sequence[int
             ],
             per_partition=True,
         )
-        answer = await metadata.ask(stub.ReassignPartitions, request)
         for name, result in zip(batch, answer.results, strict=True):
             if result.error_reason:
                 why = f"{result.error_message} ({result.error_reason})"
@@ -73,7 +72,7 @@ async def await_moves(
     hopeful_s = now_s()
     while True:
         try:
-            snapshot = await read_snapshot(session.peer(Role.METADATA))
+            snapshot = await session.metadata.snapshot()
         except (UnavailableError, DeadlineExceededError):
             if now_s() - hopeful_s > _PATIENCE_S:
                 raise
@@ -87,14 +86,12 @@ async def await_moves(
         await asyncio.sleep(_POLL_S)
 
 
-async def elect_preferred(metadata: Peer, partitions: Sequence[TopicPartition]) -> int:
+async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
     """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
-    stub = ClusterMetadataServiceStub(metadata.channel)
     elected = 0
     for batch in _batches(partitions):
         names = [pb.TopicPartition(topic=each.topic, partition=each.partition) for each in batch]
-        request = pb.ElectLeadersRequest(partitions=names, per_partition=True)
-        answer = await metadata.ask(stub.ElectLeaders, request)
+        answer = await metadata.elect_leaders(partitions=names, per_partition=True)
         elected += sum(each.changed for each in answer.results)
     return elected
 
@@ -110,11 +107,10 @@ def _batches(partitions: Sequence[TopicPartition]) -> Iterable[Sequence[TopicPar
     return (partitions[start : start + _PARTITIONS_PER_CALL] for start in starts)
 
 
-async def _set_broker_config(metadata: Peer, name: str, key: str, value: str | None) -> None:
+async def _set_broker_config(metadata: Metadata, name: str, key: str, value: str | None) -> None:
     operation = pb.CONFIG_OPERATION_DELETE if value is None else pb.CONFIG_OPERATION_SET
-    request = pb.AlterConfigsRequest(
+    await metadata.alter_configs(
         resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
         resource_name=name,
         changes=[pb.ConfigChange(key=key, value=value, operation=operation)],
     )
-    await metadata.ask(ClusterMetadataServiceStub(metadata.channel).AlterConfigs, request)

@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
 from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.config.topic import diskless_mode
@@ -55,13 +54,9 @@ async def _sizes_on(
     sizes = {}
     for start in range(0, len(partitions), _LOGS_PER_CALL):
         peer, batch = session.broker(broker.broker_log_address), partitions[start:][:_LOGS_PER_CALL]
-        request = broker_pb2.DescribeLogsRequest(
-            logs=[broker_pb2.DescribeLog(topic_id_partition=each) for each in batch]
-        )
+        logs = [broker_pb2.DescribeLog(topic_id_partition=each) for each in batch]
         try:
-            answer = await peer.ask(
-                BrokerLogServiceStub(peer.channel).DescribeLogs, request, once=True
-            )
+            answer = await peer.describe_logs.without_retry()(logs=logs)
         except AquiferError:
             break
         for where, log in zip(batch, answer.logs, strict=True):

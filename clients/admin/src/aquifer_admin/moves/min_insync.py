@@ -3,20 +3,19 @@
 from collections.abc import Mapping
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import ErrorReason, PreconditionError
-from aquifer_core.text.escaping import shell_word
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
 
 _KEY = "min.insync.replicas"
 
 
 async def read_min_insync_replicas(
-    metadata: Peer, snapshot: pb.ClusterSnapshot, topic: pb.Topic, factor: int
+    metadata: Metadata, snapshot: pb.ClusterSnapshot, topic: pb.Topic, factor: int
 ) -> int:
     """The topic's own value, or else the highest default of a broker with a disk.
 
@@ -32,24 +31,23 @@ async def read_min_insync_replicas(
         raise PreconditionError(
             f"topic {topic.name!r} has the default {_KEY} of brokers {unknown}, which they or the"
             " metadata service are too old to report; upgrade them, or first run"
-            f" `aquifer topics alter {shell_word(topic.name)} --set {_KEY}=N`",
+            f" `aquifer topics alter {shell_arguments(topic.name, options=f'--set {_KEY}=N')}`",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
     return max(filter(None, defaults), default=1)
 
 
-async def _default_of(metadata: Peer, snapshot: pb.ClusterSnapshot, broker_id: int) -> int | None:
+async def _default_of(
+    metadata: Metadata, snapshot: pb.ClusterSnapshot, broker_id: int
+) -> int | None:
     for name in (str(broker_id), ""):
         dynamic = snapshot.broker_configs.get(name)
         if dynamic is not None and (value := _value(dynamic.configs)) is not None:
             return value
-    request = pb.DescribeConfigsRequest(
+    answer = await metadata.describe_configs(
         resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
         resource_name=str(broker_id),
         accepts_omissions=True,
-    )
-    answer = await metadata.ask(
-        ClusterMetadataServiceStub(metadata.channel).DescribeConfigs, request
     )
     if not answer.HasField("topic_defaults"):
         return None

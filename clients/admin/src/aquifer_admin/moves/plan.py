@@ -16,7 +16,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.errors import ErrorReason, InvalidRequestError
-from aquifer_core.text.escaping import shell_word
+from aquifer_core.text.escaping import shell_arguments, shell_word
 
 from aquifer_admin.moves.aligned import place_aligned
 from aquifer_admin.moves.classic import place_classic
@@ -159,7 +159,7 @@ def _check_factor(topic: TopicInfo, goal: Goal) -> None:
         raise _refusal(
             f"replication factor {factor} is below min.insync.replicas={least} of topic"
             f" {topic.name!r}; use {least} or more, or first run"
-            f" `aquifer topics alter {shell_word(topic.name)} --set min.insync.replicas={factor}`"
+            f" `aquifer topics alter {shell_arguments(topic.name, options=f'--set min.insync.replicas={factor}')}`"
         )
 
 

@@ -1,7 +1,7 @@
 """A plan for the cluster as it is, with its cost and its caveats."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,15 +18,41 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
 
+from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.moves.execution import named
+from aquifer_admin.moves.load import drained_brokers
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
+from aquifer_admin.moves.min_insync import read_min_insync_replicas
 from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
 from aquifer_admin.moves.progress import throttle_of
-from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 
 DEFAULT_THROTTLE: Final = 50 << 20
 """Bytes per second and broker."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SizedMove:
+    """A planned move, and what it copies; None if that is unknown."""
+
+    topic: str
+    partition: int
+    original_replicas: list[int]
+    target_replicas: list[int]
+    copy_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerChange:
+    """What a broker holds now, and once every move has ended."""
+
+    broker_id: int
+    rack: str | None
+    replicas: int
+    replicas_after: int
+    preferred_leaders: int
+    preferred_leaders_after: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,15 +60,14 @@ class Proposal:
     """What `--apply` would do.
 
     Attributes:
-        moves, brokers: the plan as rows.
         targets: of the planned moves, and of those in progress that serve the same goal.
         elections: the partitions that are then handed to their preferred leader.
         throttle: bytes per second and broker; `LONG_MAX` for none.
     """
 
     plan: Plan
-    moves: list[Document]
-    brokers: list[Document]
+    moves: list[SizedMove]
+    brokers: list[BrokerChange]
     targets: dict[TopicPartition, tuple[int, ...]]
     elections: list[TopicPartition]
     throttle: int
@@ -51,7 +76,32 @@ class Proposal:
     @property
     def copy_bytes(self) -> int | None:
         """What the planned moves copy; None if unknown."""
-        return total_size(each["copy_bytes"] for each in self.moves)
+        return total_size(each.copy_bytes for each in self.moves)
+
+
+async def rebalancing_goal(
+    metadata: Metadata,
+    snapshot: pb.ClusterSnapshot,
+    topics: Sequence[str],
+    replication_factor: int | None,
+) -> Goal:
+    """To balance the topics, or all if there are none; or only to change their replication factor.
+
+    Raises:
+        RemoteResourceNotFoundError: a topic does not exist.
+    """
+    chosen = [topic_in(snapshot, each) for each in topics]
+    return Goal(
+        topics=frozenset(topics),
+        drained=drained_brokers(snapshot),
+        replication_factor=replication_factor,
+        min_insync_replicas={
+            each.name: await read_min_insync_replicas(metadata, snapshot, each, replication_factor)
+            for each in chosen
+            if replication_factor and not is_coordinated(each.configs)
+        },
+        balance=replication_factor is None,
+    )
 
 
 async def propose(
@@ -82,8 +132,8 @@ async def propose(
     throttle = throttle or (throttle_of(snapshot) if is_moving else None) or DEFAULT_THROTTLE
     return Proposal(
         plan=plan,
-        moves=await _move_rows(session, snapshot, plan.moves),
-        brokers=_broker_rows(brokers, [each.replicas for each in partitions.values()], plan),
+        moves=await _sized(session, snapshot, plan.moves),
+        brokers=_broker_changes(brokers, [each.replicas for each in partitions.values()], plan),
         targets=targets,
         elections=list(dict.fromkeys([*targets, *displaced])),
         throttle=throttle,
@@ -119,37 +169,41 @@ def _serves(moving: PartitionInfo, goal: Goal) -> bool:
     return not is_drain or not goal.drained.isdisjoint(moving.replicas)
 
 
-async def _move_rows(
+async def _sized(
     session: Session, snapshot: pb.ClusterSnapshot, moves: list[Move]
-) -> list[Document]:
+) -> list[SizedMove]:
     sources = {each.name: (each.topic, each.info.partition, each.info.leader) for each in moves}
     sizes = await read_log_sizes(
         session, snapshot, (sources[each.name] for each in moves if each.copies)
     )
     return [
-        {
-            "topic": each.topic,
-            "partition": each.info.partition,
-            "original_replicas": list(each.info.original_replicas or each.info.replicas),
-            "target_replicas": list(each.target),
-            "copy_bytes": total_size(sizes.get(sources[each.name]) for _ in each.copies),
-        }
+        SizedMove(
+            topic=each.topic,
+            partition=each.info.partition,
+            original_replicas=list(each.info.original_replicas or each.info.replicas),
+            target_replicas=list(each.target),
+            copy_bytes=total_size(sizes.get(sources[each.name]) for _ in each.copies),
+        )
         for each in moves
     ]
 
 
-def _broker_rows(
+def _broker_changes(
     brokers: list[BrokerInfo], placement: list[tuple[int, ...]], plan: Plan
-) -> list[Document]:
-    counts = {
-        "replicas": Counter(one for each in placement for one in each),
-        "replicas_after": Counter(one for each in plan.placement for one in each),
-        "preferred_leaders": Counter(each[0] for each in placement),
-        "preferred_leaders_after": Counter(each[0] for each in plan.placement),
-    }
+) -> list[BrokerChange]:
+    replicas = Counter(one for each in placement for one in each)
+    replicas_after = Counter(one for each in plan.placement for one in each)
+    leaders = Counter(each[0] for each in placement)
+    leaders_after = Counter(each[0] for each in plan.placement)
     return [
-        {"broker_id": each.broker_id, "rack": each.rack or None}
-        | {key: count[each.broker_id] for key, count in counts.items()}
+        BrokerChange(
+            broker_id=each.broker_id,
+            rack=each.rack or None,
+            replicas=replicas[each.broker_id],
+            replicas_after=replicas_after[each.broker_id],
+            preferred_leaders=leaders[each.broker_id],
+            preferred_leaders_after=leaders_after[each.broker_id],
+        )
         for each in sorted(brokers, key=lambda each: (each.rack, each.broker_id))
     ]
 

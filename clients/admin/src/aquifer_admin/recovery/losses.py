@@ -2,14 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Final
 
-from aquifer.broker.v1.broker_log_service_pb2 import FindWalOffsetsRequest, FindWalOffsetsResponse
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer.broker.v1.broker_log_service_pb2 import FindWalOffsetsResponse
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest
-from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
-from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
+from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, PreconditionError
@@ -21,11 +19,18 @@ from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 from aquifer_admin.health.audit import read_audit
 from aquifer_admin.health.processes import service_findings, service_row
-from aquifer_admin.output.documents import Document
-from aquifer_admin.services.connection import Role, Session
-from aquifer_admin.wal.files import scrub_wal
+from aquifer_admin.services.connection import Session
+from aquifer_admin.wal.files import DamagedFile, scrub_wal
 
 _GAPS_PER_REQUEST: Final = 10_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LostRecords:
+    """A partition's records in a damaged WAL file. `offsets` is None if the leader cannot be asked."""
+
+    damage: DamagedFile
+    offsets: list[range] | None
 
 
 class TopicLosses:
@@ -53,16 +58,14 @@ class TopicLosses:
 
     async def require_right_store(self) -> None:
         """Raises `PreconditionError` if objects may only seem lost."""
-        rows = [
-            await service_row(self._session, each) for each in self._session.replicas(Role.STORAGE)
-        ]
+        rows = [await service_row(self._session, each) for each in self._session.storage_replicas]
         for finding in service_findings(rows):
             raise PreconditionError(
                 f"no loss is accepted while {finding.text}", reason=ErrorReason.STORE_MISMATCH
             )
 
-    async def damaged_files(self, *, shallow: bool) -> list[Document]:
-        """The WAL files whose loss is not accepted yet, each with its `offsets`; None for those if the leader cannot be asked."""
+    async def damaged_files(self, *, shallow: bool) -> list[LostRecords]:
+        """The WAL files whose loss is not accepted yet."""
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
         # The catalog lacks a file that was lost before a manager had heard of it.
         for where in () if coordinated else self._partitions.values():
@@ -75,29 +78,27 @@ class TopicLosses:
             shallow=shallow,
             referenced=referenced,
         )
-        rows = []
-        for row in found:
-            number = row["partition"]
-            if (response := await self._ask_leader(self._partitions[number], row["file"])) is None:
-                rows.append(row | {"offsets": None})
+        losses = []
+        for damage in found:
+            number = damage.partition
+            if (response := await self._ask_leader(self._partitions[number], damage.file)) is None:
+                losses.append(LostRecords(damage=damage, offsets=None))
                 continue
             accepted = (each.offsets for each in self.accepted if each.partition == number)
             if lost := without((gap_from_pb(each).offsets for each in response.gaps), accepted):
-                rows.append(row | {"offsets": list(map(offsets_text, lost))})
+                losses.append(LostRecords(damage=damage, offsets=lost))
                 self._in_files += [Gap(number, each.start, each.stop) for each in lost]
-        return rows
+        return losses
 
     async def accept(self) -> None:
         """Records what the audit and `damaged_files` find."""
         audited = (await read_audit(self._session, self._topic.name)).gaps
         gaps = [each for each in (*audited, *self._in_files) if each.partition in self._partitions]
-        peer = self._session.peer(Role.METADATA)
         for start in range(0, len(gaps), _GAPS_PER_REQUEST):
-            request = AcceptGapsRequest(
+            await self._session.metadata.accept_gaps(
                 topic_id=self._topic.topic_id,
                 gaps=map(gap_to_pb, gaps[start : start + _GAPS_PER_REQUEST]),
             )
-            await peer.ask(AuditServiceStub(peer.channel).AcceptGaps, request)
         self.accepted = sorted([*self.accepted, *gaps])
 
     async def audit(self) -> list[Finding]:
@@ -114,14 +115,12 @@ class TopicLosses:
     ) -> FindWalOffsetsResponse | None:
         if not (address := self._addresses.get(self._topic.partitions[where.partition].leader)):
             return None
-        peer = self._session.broker(address)
-        request = FindWalOffsetsRequest(topic_id_partition=tip_to_pb(where), files=files)
+        broker = self._session.broker(address)
         try:
-            return await peer.ask(BrokerLogServiceStub(peer.channel).FindWalOffsets, request)
+            return await broker.find_wal_offsets(topic_id_partition=tip_to_pb(where), files=files)
         except AquiferError as error:
-            if not isinstance(
-                error, NotLeaderError
-            ):  # the other partitions do not wait for it again
+            # The other partitions do not wait for this broker again.
+            if not isinstance(error, NotLeaderError):
                 self._addresses = {
                     key: each for key, each in self._addresses.items() if each != address
                 }

@@ -1,17 +1,17 @@
-"""Asks the managers why segments are still local, not yet deleted, or unreadable. Prints nothing."""
+"""Asks the managers why segments are still local, not yet deleted, or unreadable."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.cluster.managed import managers_of
 from aquifer_admin.output import documents
-from aquifer_admin.output.documents import Document
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.output.progress import Progress, unobserved
+from aquifer_admin.segments.lookup import manager_for
+from aquifer_admin.services.connection import Session
 
 _READ_FINDINGS: Final = {
     "READABLE": "readable",
@@ -25,64 +25,60 @@ _READ_FINDINGS: Final = {
 """Answers to the question `unreadable` that find no fault with the data."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explanation:
+    """Why a range of offsets is as it is. Show `finding` and `text`: `question` is `unreadable` for healthy data too."""
+
+    partition: int
+    question: str
+    finding: str
+    reason: str
+    text: str
+    start_offset: int
+    end_offset: int | None
+    segment_id: str | None
+    for_ms: int | None
+    last_error_reason: str | None
+    last_error: str | None
+
+
 async def read_explanations(
     session: Session,
-    partitions: Iterable[partition_pb2.TopicIdPartition],
+    partitions: Sequence[partition_pb2.TopicIdPartition],
     *,
     offset: int | None = None,
     segment: str | None = None,
-    advance: Callable[[], None] = lambda: None,
-) -> list[Document]:
-    """Explains an offset, a remote segment or the most overdue segments. Each partition costs a trial read.
+    progress: Progress = unobserved,
+) -> list[Explanation]:
+    """Explains an offset, a remote segment or the most overdue segments. Each partition costs a trial read."""
+    advance = progress("explaining", len(partitions))
 
-    Show a row's `finding` and `text`. Its `question` is `unreadable` for healthy data too.
-
-    Args:
-        advance: called after each partition.
-    """
-
-    async def explain(where: partition_pb2.TopicIdPartition) -> list[Document]:
-        rows = await _explain(session, where, offset, segment)
-        advance()
-        return rows
+    async def explain(where: partition_pb2.TopicIdPartition) -> list[Explanation]:
+        manager = await manager_for(session, where)
+        answer = await manager.explain(topic_id_partition=where, offset=offset, segment_id=segment)
+        advance(1)
+        return [explanation(where.partition, each) for each in answer.explanations]
 
     answers = await in_parallel(map(explain, partitions))
-    return [row for each in answers for row in each]
+    return [one for each in answers for one in each]
 
 
-async def _explain(
-    session: Session,
-    where: partition_pb2.TopicIdPartition,
-    offset: int | None,
-    segment: str | None,
-) -> list[Document]:
-    """Explains one partition on its leader's manager, or on any manager if it has none."""
-    known = await managers_of(session, where)
-    peer = known[0][0] if known else session.replicas(Role.MANAGER)[0]
-    stub = RemoteLogManagerServiceStub(peer.channel)
-    request = manager_pb2.ExplainRequest(
-        topic_id_partition=where, offset=offset, segment_id=segment
-    )
-    answer = await peer.ask(stub.Explain, request)
-    return [explanation(where.partition, each) for each in answer.explanations]
-
-
-def explanation(partition: int, answer: manager_pb2.Explanation) -> Document:
-    """Convert an explanation to a document."""
+def explanation(partition: int, answer: manager_pb2.Explanation) -> Explanation:
+    """A question or reason that this version does not know is given as its number."""
     question = documents.enum_name(
         manager_pb2.WhyQuestion, answer.question, "WHY_QUESTION_"
     ).lower()
     reason = documents.enum_name(manager_pb2.WhyReason, answer.reason, "WHY_REASON_")
-    return {
-        "partition": partition,
-        "question": question,
-        "finding": _READ_FINDINGS.get(reason, question) if question == "unreadable" else question,
-        "reason": reason,
-        "text": answer.text,
-        "start_offset": answer.start_offset,
-        "end_offset": answer.end_offset if answer.end_offset >= answer.start_offset else None,
-        "segment_id": answer.segment_id if answer.HasField("segment_id") else None,
-        "for_ms": answer.for_ms if answer.HasField("for_ms") else None,
-        "last_error_reason": answer.last_error_reason or None,
-        "last_error": answer.last_error or None,
-    }
+    return Explanation(
+        partition=partition,
+        question=question,
+        finding=_READ_FINDINGS.get(reason, question) if question == "unreadable" else question,
+        reason=reason,
+        text=answer.text,
+        start_offset=answer.start_offset,
+        end_offset=answer.end_offset if answer.end_offset >= answer.start_offset else None,
+        segment_id=answer.segment_id if answer.HasField("segment_id") else None,
+        for_ms=answer.for_ms if answer.HasField("for_ms") else None,
+        last_error_reason=answer.last_error_reason or None,
+        last_error=answer.last_error or None,
+    )

@@ -14,9 +14,9 @@ from aquifer_core.text.escaping import escaped
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Message
 
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.errors import OutputError
 from aquifer_admin.output.values import as_time
 from aquifer_admin.services.blocking import in_thread
-from aquifer_admin.terminal.render import OutputError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

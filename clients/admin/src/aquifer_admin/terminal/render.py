@@ -1,4 +1,4 @@
-"""All output of the command: tables, JSON, errors and progress bars. Unprintable characters are shown as escapes."""
+"""Tables, JSON and progress bars. Unprintable characters are shown as escapes."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal
 
-from aquifer_core.text.escaping import escaped, one_line
+from aquifer_core.text.escaping import escaped
 from rich.console import Console, Group, RenderableType
 from rich.progress import (
     BarColumn,
@@ -24,16 +24,14 @@ from rich.table import Table
 from rich.text import Text
 
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.errors import OutputError
 from aquifer_admin.output.progress import Progress as ProgressOfWork
 from aquifer_admin.output.values import as_text
+from aquifer_admin.terminal.errors import print_error
 from aquifer_admin.terminal.escaping import EscapingConsole
 from aquifer_admin.terminal.layout import Cell, FittedTable, Heading
 
 _WIDTH_WITHOUT_TERMINAL = 120
-
-
-class OutputError(Exception):
-    """The output cannot be written."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,11 +127,6 @@ def emit(report: Report, *, as_json: bool) -> None:
         raise
     except OSError as error:
         raise OutputError(f"standard output: {error.strerror or error}") from error
-
-
-def print_error(text: str) -> None:
-    """Writes one line to standard error."""
-    print(f"aquifer: {one_line(text)}", file=sys.stderr)
 
 
 def _write(report: Report, *, as_json: bool) -> None:

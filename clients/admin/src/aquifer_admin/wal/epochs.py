@@ -2,20 +2,17 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
-from aquifer.metadata.v1.wal_metadata_service_pb2 import ListJournalPinsResponse
-from aquifer.storage.v1 import wal_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.cluster_metadata.wal import PinReason, WalFile
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.journal.store import Shards
 from aquifer_rpc.wal_convert import file_from_pb
 
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.journal import LISTING_TIMEOUT_S, read_pins, read_shards
+from aquifer_admin.wal.pins import Pin, pin_from_pb
 
 PINNED: Final = "pinned"
 DELETABLE: Final = "deletable"
@@ -39,13 +36,22 @@ class Epoch:
         """`pinned`, `grace_period`, `no_coordinator` or `deletable`."""
         return PINNED if self.pinned_by else self.unpinned_reason
 
+    @property
+    def size_bytes(self) -> int:
+        """Of all its files."""
+        return sum(each.size_bytes for each in self.files)
+
+    def oldest_age_ms(self, now_ms: int) -> int:
+        """The age of its first file."""
+        return max(0, now_ms - min(each.created_ms for each in self.files))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatedWal:
-    """The epochs, oldest first, and each pinning partition with the number of files that it keeps."""
+    """The epochs, oldest first, and the partitions that keep them."""
 
     epochs: Sequence[Epoch] = ()
-    pins: Sequence[tuple[ListJournalPinsResponse, int]] = ()
+    pins: Sequence[Pin] = ()
 
 
 async def read_coordinated_wal(session: Session) -> CoordinatedWal:
@@ -71,16 +77,13 @@ async def read_coordinated_wal(session: Session) -> CoordinatedWal:
         where = each.topic_id_partition
         for number in kept:
             epochs[number].pinned_by.append(f"{where.topic or where.topic_id}-{where.partition}")
-        pins.append((each, sum(len(epochs[number].files) for number in kept)))
+        pins.append(pin_from_pb(each, sum(len(epochs[number].files) for number in kept)))
     return CoordinatedWal(epochs=list(epochs.values()), pins=pins)
 
 
 async def _stored_files(session: Session, cluster_id: str) -> list[WalFile]:
-    peer = session.peer(Role.STORAGE)
-    stub = WalStorageServiceStub(peer.channel)
-    request = storage_pb2.ScanWalFilesRequest(cluster_id=wal_namespace(cluster_id))
-    responses = peer.read(stub.ScanWalFiles, request, timeout_s=LISTING_TIMEOUT_S)
-    async with aclosing(responses):
+    scan = session.storage.scan_wal_files.within(LISTING_TIMEOUT_S)
+    async with scan.open(cluster_id=wal_namespace(cluster_id)) as responses:
         files = [file_from_pb(each.file) async for each in responses]
     return sorted(files, key=lambda each: each.id)
 

@@ -1,14 +1,14 @@
 """Says what a partition waits for before it releases its WAL files."""
 
-from contextlib import aclosing
+from dataclasses import asdict, dataclass
 from typing import Final
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
-from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.cluster_metadata.wal import PinReason
 
 from aquifer_admin.output.documents import Document
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.wal.journal import read_pins
 
 WAITING_FOR: Final[dict[str, str]] = {
     PinReason.GRACE_PERIOD: "the floor to pass its files",
@@ -25,25 +25,60 @@ _COORDINATED: Final[dict[str, str]] = WAITING_FOR | {
 }
 
 
-async def read_leader_pins(session: Session) -> list[Document]:
-    """The partitions of leader-based topics that keep WAL files, each with the number of its `files`."""
-    peer = session.peer(Role.METADATA)
-    stub = WalMetadataServiceStub(peer.channel)
-    async with aclosing(peer.read(stub.ListWalPins, pb.ListWalPinsRequest())) as responses:
-        return [{**pin_document(each), "files": each.files} async for each in responses]
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pin:
+    """A partition that keeps WAL files.
+
+    Attributes:
+        topic: its name, or its id if metadata does not know it.
+        reason: a `PinReason`, unless the service is newer.
+        files: how many it keeps; None if they were not counted.
+    """
+
+    topic: str
+    topic_id: str
+    partition: int
+    diskless_mode: str
+    oldest_age_ms: int
+    reason: str
+    waiting_for: str
+    files: int | None = None
 
 
-def pin_document(pins: pb.ListWalPinsResponse | pb.ListJournalPinsResponse) -> Document:
-    """One partition, without the number of its files."""
+async def leader_pins(session: Session) -> list[Pin]:
+    """Those of leader-based topics."""
+    return [pin_from_pb(each, each.files) for each in await session.metadata.list_wal_pins()]
+
+
+async def coordinated_pins(session: Session, topic_id: str = "") -> list[Pin]:
+    """Those of one coordinated topic, or of all. Their files are not counted: only the store lists them."""
+    return [pin_from_pb(each, None) for each in await read_pins(session, topic_id)]
+
+
+def pin_from_pb(
+    pins: pb.ListWalPinsResponse | pb.ListJournalPinsResponse, files: int | None
+) -> Pin:
+    """Adds what the partition waits for."""
     where = pins.topic_id_partition
     is_coordinated = isinstance(pins, pb.ListJournalPinsResponse)
     texts = _COORDINATED if is_coordinated else WAITING_FOR
-    return {
-        "topic": where.topic or where.topic_id,
-        "topic_id": where.topic_id,
-        "partition": where.partition,
-        "diskless_mode": "coordinator" if is_coordinated else "leader",
-        "oldest_age_ms": pins.oldest_age_ms,
-        "reason": pins.reason,
-        "waiting_for": texts.get(pins.reason, "").format(topic_id=where.topic_id),
-    }
+    return Pin(
+        topic=where.topic or where.topic_id,
+        topic_id=where.topic_id,
+        partition=where.partition,
+        diskless_mode="coordinator" if is_coordinated else "leader",
+        oldest_age_ms=pins.oldest_age_ms,
+        reason=pins.reason,
+        waiting_for=texts.get(pins.reason, "").format(topic_id=where.topic_id),
+        files=files,
+    )
+
+
+async def read_leader_pins(session: Session) -> list[Document]:
+    """`leader_pins` as rows."""
+    return list(map(asdict, await leader_pins(session)))
+
+
+def pin_document(pins: pb.ListJournalPinsResponse) -> Document:
+    """One partition, without the number of its files."""
+    return {key: each for key, each in asdict(pin_from_pb(pins, None)).items() if key != "files"}

@@ -1,0 +1,117 @@
+"""Previews, carries out and undoes the moves of a proposal."""
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.topology import TopicPartition
+
+from aquifer_admin.moves import execution
+from aquifer_admin.moves.execution import named
+from aquifer_admin.moves.progress import MoveInProgress, read_moves
+from aquifer_admin.moves.proposal import Proposal
+from aquifer_admin.services.connection import Session
+
+OnProgress: TypeAlias = Callable[[Sequence[MoveInProgress]], None]
+"""Gets the moves that are left."""
+Watcher: TypeAlias = Callable[[Sequence[MoveInProgress]], AbstractContextManager[OnProgress]]
+"""Gets the moves that have started, and is entered for as long as they are awaited."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """How far a proposal has got.
+
+    Attributes:
+        moving: its moves that are in progress.
+        elected: the partitions whose preferred leader has taken over.
+    """
+
+    applied: bool
+    moving: Sequence[MoveInProgress]
+    elected: int = 0
+    errors: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cancellation:
+    """The moves to undo, and the refusals if that was `applied`."""
+
+    applied: bool
+    moves: Sequence[MoveInProgress]
+    errors: Sequence[str]
+
+
+async def preview(session: Session, snapshot: pb.ClusterSnapshot, proposal: Proposal) -> Outcome:
+    """Changes nothing."""
+    moving = [each for each in await read_moves(session, snapshot) if each.name in proposal.targets]
+    return Outcome(applied=False, moving=moving, errors=_left_out(proposal))
+
+
+async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | None) -> Outcome:
+    """Starts the moves. With a `watcher` it sees them through, elects leaders and lifts the throttle."""
+    metadata = session.metadata
+    errors = _left_out(proposal)
+    if proposal.targets:
+        await execution.set_throttle(metadata, proposal.throttle)
+    refusals = await execution.reassign(
+        metadata, {each.name: each.target for each in proposal.plan.moves}
+    )
+    moving = await read_moves(session, await metadata.snapshot())
+    moving = [each for each in moving if each.name in proposal.targets]
+    if moving:
+        if watcher is None:
+            return Outcome(applied=True, moving=moving, errors=errors + refusals)
+        with watcher(moving) as on_progress:
+            moving = await execution.await_moves(session, proposal.targets, on_progress)
+    if moving:
+        errors.append(
+            f"{named(moving)} cannot move: {moving[0].blocked_by}. The moves continue once that is"
+            " repaired; or drain the broker, or undo them with `aquifer rebalance --cancel --apply`"
+        )
+    elected = await execution.elect_preferred(metadata, proposal.elections)
+    await execution.lift_unused_throttle(metadata)
+    errors += refusals or _overruled(await metadata.snapshot(), proposal)
+    return Outcome(applied=True, moving=moving, elected=elected, errors=errors)
+
+
+async def cancel_moves(
+    session: Session,
+    snapshot: pb.ClusterSnapshot,
+    is_meant: Callable[[MoveInProgress], bool],
+    *,
+    apply: bool,
+) -> Cancellation:
+    """Returns moving partitions to their original replicas. Moves that have ended stay."""
+    metadata = session.metadata
+    moves = list(filter(is_meant, await read_moves(session, snapshot)))
+    errors = []
+    if apply:
+        errors = await execution.reassign(metadata, {each.name: () for each in moves})
+        await execution.lift_unused_throttle(metadata)
+    return Cancellation(applied=apply, moves=moves, errors=errors)
+
+
+def _left_out(proposal: Proposal) -> list[str]:
+    if not (leaderless := proposal.plan.leaderless):
+        return []
+    return [
+        f"{named(leaderless)} cannot move without a leader to copy from; start the brokers that"
+        " `aquifer status` lists for them, then run this again"
+    ]
+
+
+def _overruled(snapshot: pb.ClusterSnapshot, proposal: Proposal) -> list[str]:
+    """Another client may have cancelled or replaced a move meanwhile."""
+    changed = [
+        name
+        for topic in snapshot.topics
+        for each in topic.partitions
+        if (name := TopicPartition(topic=topic.name, partition=each.partition)) in proposal.targets
+        and tuple(each.target_replicas or each.replicas) != proposal.targets[name]
+    ]
+    if not changed:
+        return []
+    return [f"{named(changed)}: the move was cancelled or replaced meanwhile; run this again"]

@@ -1,0 +1,133 @@
+"""Drains and removes brokers."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.text.escaping import shortened
+
+from aquifer_admin.moves.execution import mark_drained
+from aquifer_admin.moves.load import BrokerLoad, drained_brokers, read_broker_loads
+from aquifer_admin.moves.operation import (
+    Cancellation,
+    Outcome,
+    Watcher,
+    cancel_moves,
+    carry_out,
+    preview,
+)
+from aquifer_admin.moves.plan import Goal
+from aquifer_admin.moves.proposal import Proposal, propose
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Drain:
+    """How far a drain has got, and what its brokers hold now."""
+
+    proposal: Proposal
+    outcome: Outcome
+    brokers: list[BrokerLoad]
+
+
+async def drain_brokers(
+    session: Session,
+    broker_ids: Sequence[int],
+    throttle: int | None,
+    watcher: Watcher | None,
+    *,
+    apply: bool,
+) -> Drain:
+    """Marks brokers as drained and moves their replicas, like `carry_out`. Changes nothing without `apply`.
+
+    Raises:
+        RemoteResourceNotFoundError: a broker is not registered.
+        InvalidRequestError: the other brokers cannot take the replicas.
+    """
+    snapshot = await session.metadata.snapshot()
+    brokers = await _named(session, snapshot, broker_ids)
+    goal = Goal(drained=_with_disk(brokers) | drained_brokers(snapshot))
+    proposal = await propose(session, snapshot, goal, throttle)
+    if apply:
+        for each in _with_disk(brokers):
+            await mark_drained(session.metadata, each, drained=True)
+        outcome = await carry_out(session, proposal, watcher)
+        loads = await read_broker_loads(session, await session.metadata.snapshot(), sizes=False)
+        brokers = [each for each in loads if each.broker_id in broker_ids]
+        if not (outcome.moving or outcome.errors):
+            outcome = replace(outcome, errors=list(_late_replicas(brokers)))
+    else:
+        outcome = await preview(session, snapshot, proposal)
+    return Drain(proposal=proposal, outcome=outcome, brokers=brokers)
+
+
+async def keep_brokers(
+    session: Session, broker_ids: Sequence[int], *, apply: bool
+) -> tuple[Cancellation, list[int]]:
+    """Undoes a drain. Returns its moves in progress, and the brokers that were marked as drained."""
+    snapshot = await session.metadata.snapshot()
+    kept = _with_disk(await _named(session, snapshot, broker_ids))
+    marked = sorted(kept & drained_brokers(snapshot))
+    for each in marked if apply else ():
+        await mark_drained(session.metadata, each, drained=False)
+    cancelled = await cancel_moves(
+        session,
+        snapshot,
+        lambda move: bool(kept & {*move.original_replicas} - {*move.target_replicas}),
+        apply=apply,
+    )
+    return cancelled, marked
+
+
+async def remove_broker(session: Session, broker_id: int) -> None:
+    """Deletes a broker's registration and dynamic settings.
+
+    Raises:
+        RemoteResourceNotFoundError: it is not registered.
+        InvalidRequestError: it is stateless, has replicas or is running.
+    """
+    [broker] = await _named(session, await session.metadata.snapshot(), [broker_id])
+    if broker.stateless:
+        raise InvalidRequestError(f"broker {broker_id} is stateless; stopping it removes it")
+    if broker.replicas:
+        raise InvalidRequestError(
+            f"broker {broker_id} still has {counted(broker.replicas, 'replica')};"
+            f" first run `aquifer brokers drain {broker_id} --apply`"
+        )
+    if broker.state != "down":
+        raise InvalidRequestError(
+            f"broker {broker_id} is running; stop it first, or after a crash wait for its lease to expire"
+        )
+    await session.metadata.remove_broker(broker_id=broker_id)
+
+
+async def _named(
+    session: Session, snapshot: pb.ClusterSnapshot, broker_ids: Sequence[int]
+) -> list[BrokerLoad]:
+    loads = await read_broker_loads(session, snapshot, sizes=False)
+    return [_find(loads, each) for each in dict.fromkeys(broker_ids)]
+
+
+def _with_disk(brokers: Sequence[BrokerLoad]) -> frozenset[int]:
+    return frozenset(each.broker_id for each in brokers if not each.stateless)
+
+
+def _find(loads: Sequence[BrokerLoad], broker_id: int) -> BrokerLoad:
+    for each in loads:
+        if each.broker_id == broker_id:
+            return each
+    known = shortened(str(sorted(each.broker_id for each in loads)))
+    raise RemoteResourceNotFoundError(
+        f"broker {broker_id} is not registered; the brokers are {known}",
+        reason=ErrorReason.BROKER_NOT_FOUND,
+        metadata={"brokerId": str(broker_id)},
+    )
+
+
+def _late_replicas(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
+    for each in brokers:
+        if each.replicas:
+            replicas = counted(each.replicas, "replica")
+            yield f"broker {each.broker_id} has got {replicas} meanwhile; run this again"

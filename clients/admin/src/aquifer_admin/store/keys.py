@@ -1,0 +1,94 @@
+"""Finds what needs each encryption key, and moves it to the active one."""
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core.errors import PreconditionError
+
+from aquifer_admin.cluster.topic_lookup import stored_segments
+from aquifer_admin.output.errors import UsageError
+from aquifer_admin.output.progress import Progress, unobserved
+from aquifer_admin.segments.each_segment import Outcomes
+from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
+from aquifer_admin.services.connection import Session
+from aquifer_admin.wal.files import rewrap_wal
+
+_WHOLE_STORE_S: Final = 24 * 3600.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class References:
+    """The objects of one kind that need a key. `example` is the object key of one."""
+
+    key_id: str
+    kind: str
+    objects: int
+    example: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyUsage:
+    """`active` has the keys that any storage service wrote with before or after the count."""
+
+    active: list[str]
+    references: list[References]
+
+    def needs(self, key_id: str) -> bool:
+        """Whether the key must be kept."""
+        return key_id in self.active or any(each.key_id == key_id for each in self.references)
+
+
+async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
+    """Reads every manifest in the store.
+
+    Raises:
+        PreconditionError: a storage service is too old to report its active key.
+    """
+    active = await _active_keys(session)
+    counts: Counter[tuple[str, str]] = Counter()
+    examples: dict[tuple[str, str], str] = {}
+    advance = progress("reading manifests", None)
+    async with session.storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
+        async for each in references:
+            counts[each.key_id, each.kind] += 1
+            examples.setdefault((each.key_id, each.kind), each.object_key)
+            advance(1)
+    return KeyUsage(
+        active=sorted(active | await _active_keys(session)),
+        references=[
+            References(key_id=key_id, kind=kind, objects=count, example=examples[key_id, kind])
+            for (key_id, kind), count in sorted(counts.items())
+        ],
+    )
+
+
+async def rewrap_key(
+    session: Session, key_id: str, progress: Progress = unobserved
+) -> tuple[Outcomes[Rewrapped], int]:
+    """Rewraps all that needs a key. Returns the segments, and the number of WAL files.
+
+    Raises:
+        UsageError: the key is still active.
+    """
+    if key_id in await _active_keys(session):
+        raise UsageError(
+            f"key {key_id!r} is still active; activate another on every storage service first"
+        )
+    stored = await stored_segments(session, "", _WHOLE_STORE_S)
+    segments = [each.metadata for each in stored if each.key_id == key_id]
+    outcomes = await rewrap_segments(session, segments, progress)
+    return outcomes, await rewrap_wal(session, key_id, _WHOLE_STORE_S)
+
+
+async def _active_keys(session: Session) -> set[str]:
+    active = set()
+    for storage in session.storage_replicas:
+        response = await storage.get_capabilities()
+        if response.active_key_id:
+            active.add(response.active_key_id)
+        elif response.encryption != "none":
+            raise storage.located(
+                PreconditionError("this version does not report its active key; upgrade it")
+            )
+    return active

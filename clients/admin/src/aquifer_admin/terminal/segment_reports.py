@@ -1,0 +1,121 @@
+"""Reports of verified, rewrapped and warmed segments."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from aquifer_core.text.amounts import as_bytes
+
+from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.each_segment import Outcomes
+from aquifer_admin.segments.rewrapping import Rewrapped
+from aquifer_admin.segments.verification import Verified
+from aquifer_admin.segments.warming import Warmed
+from aquifer_admin.terminal.render import Column, Report, stacked, table
+
+_ERROR = (
+    Column(key="segment_id", header="SEGMENT ID"),
+    Column(key="error_reason", header="ERROR", bad=bool),
+    Column(key="error", header="TEXT", wraps=True),
+)
+_REWRAPPED = (
+    Column(key="segment_id", header="SEGMENT ID"),
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="start_offset", header="START", justify="right"),
+    Column(key="previous_key_id", header="PREVIOUS KEY"),
+    Column(key="key_id", header="KEY"),
+    Column(key="error", header="ERROR", wraps=True, bad=bool),
+)
+_VERIFIED = (
+    Column(key="segment_id", header="SEGMENT ID"),
+    Column(key="topic", header="TOPIC"),
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="start_offset", header="START", justify="right"),
+    Column(key="verified_bytes", header="VERIFIED", show=as_bytes, justify="right"),
+    Column(
+        key="findings",
+        header="FINDINGS",
+        show=lambda findings: [_finding_line(each) for each in findings] or "intact",
+        wraps=True,
+        bad=bool,
+    ),
+)
+_WARMED = (
+    Column(key="segment_id", header="SEGMENT ID"),
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="start_offset", header="START", justify="right"),
+    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    Column(key="warmed_bytes", header="CACHED", show=as_bytes, justify="right"),
+)
+
+
+def verified_report(outcomes: Outcomes[Verified]) -> Report:
+    """Exits with 1 for a finding or an error."""
+    rows = [
+        {
+            **documents.segment(each.segment),
+            "verified_bytes": each.verified_bytes,
+            "findings": list(map(documents.finding, each.findings)),
+        }
+        for each in outcomes.results
+    ]
+    total = sum(each.verified_bytes for each in outcomes.results)
+    return _report("Verified", _VERIFIED, rows, outcomes, verified_bytes=total)
+
+
+def rewrapped_report(outcomes: Outcomes[Rewrapped]) -> Report:
+    """Exits with 1 if a segment could not be rewrapped."""
+    rows = [
+        {
+            **documents.segment(each.segment),
+            "previous_key_id": each.previous_key_id,
+            "key_id": each.key_id,
+            "is_rewrapped": each.is_rewrapped,
+            "error": each.error,
+        }
+        for each in outcomes.results
+    ]
+    total = sum(each.is_rewrapped for each in outcomes.results)
+    return _report("Rewrapped", _REWRAPPED, rows, outcomes, rewrapped=total)
+
+
+def warmed_report(outcomes: Outcomes[Warmed]) -> Report:
+    """Exits with 1 for an error."""
+    rows = [
+        {**documents.segment(each.segment), "warmed_bytes": each.warmed_bytes}
+        for each in outcomes.results
+    ]
+    total = sum(each.warmed_bytes for each in outcomes.results)
+    return _report("Warmed", _WARMED, rows, outcomes, warmed_bytes=total)
+
+
+def _report(
+    title: str,
+    columns: Sequence[Column],
+    rows: list[Document],
+    outcomes: Outcomes[Any],
+    **totals: int,
+) -> Report:
+    errors = [
+        {"segment_id": segment_id, "error_reason": error.reason.value, "error": error.message}
+        for segment_id, error in outcomes.errors
+    ]
+    parts = [table(title, columns, rows)]
+    if outcomes.deleted:
+        parts.append(f"Deleted during the run: {', '.join(outcomes.deleted)}")
+    if errors:
+        parts.append(table(f"Not {title.lower()}", _ERROR, errors))
+    document = {
+        "ok": outcomes.ok,
+        **totals,
+        "segments": rows,
+        "deleted": outcomes.deleted,
+        "errors": errors,
+    }
+    return Report(document=document, body=stacked(*parts), exit_code=int(not outcomes.ok))
+
+
+def _finding_line(found: Document) -> str:
+    chunk = "" if found["chunk"] is None else f" chunk {found['chunk']}"
+    position = "" if found["position"] is None else f" at {found['position']}"
+    return f"{found['part']}{chunk}{position}: {found['message']}"
