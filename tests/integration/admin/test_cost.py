@@ -1,13 +1,16 @@
 """`cost`, and the sizes and roll times of other commands, against real brokers and services."""
 
 import re
+import shlex
+import time
 import uuid
 
+import confluent_kafka
 import psycopg
-from aquifer_admin.cluster.lookup import read_snapshot
+import pytest
 from aquifer_admin.costs import sources
 from aquifer_admin.costs.extents import Extent, read_extents
-from aquifer_admin.services.connection import ConnectionOptions, Role, Session
+from aquifer_admin.services.connection import ConnectionOptions, Session
 from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -24,6 +27,43 @@ VALUES = [b"v" * 1000] * 200
 def session_of(metadata):
     options = ConnectionOptions(metadata=(metadata,), manager=(), storage=(), timeout_s=60)
     return Session(options)
+
+
+def produce_a_day(bootstrap, topic):
+    """A record every ten minutes, each in its own batch."""
+    producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "batch.num.messages": 1})
+    now_ms = int(time.time() * 1000)
+    for age in range(144, 0, -1):
+        producer.produce(topic, b"v" * 10_000, timestamp=now_ms - age * 600_000)
+    assert producer.flush(60) == 0
+
+
+async def follow_the_advice_to_tier(cluster, admin, tmp_path):
+    """The printed command frees the disks, and the bill becomes the promised one."""
+    (tmp_path / "prices").write_text(f"disk_per_gib_month = {2**30}")
+    cost = ("cost", "day", "--prices", str(tmp_path / "prices"))
+    await admin.json(
+        "topics", "create", "day", "--replication-factor=1", "--config=segment.bytes=128KiB"
+    )
+    await in_thread(lambda: produce_a_day(cluster.bootstrap, "day"))
+    document = await admin.json(*cost)
+    [before], [advice] = document["topics"], document["advice"]
+    day_bytes = before["measured"]["disk_bytes"]
+    assert before["estimated"]["current"]["disk_cost"] == pytest.approx(7 * day_bytes, rel=0.02)
+    command = advice.split("`")[1]
+    assert command in (await admin.run(*cost)).out
+    assert command in (await admin.run("why", "day")).out
+    await admin.json(*shlex.split(command)[1:])
+
+    async def freed():
+        document = await admin.json(*cost)
+        [after] = document["topics"]
+        assert after["measured"]["disk_bytes"] < day_bytes / 5
+        promised = before["estimated"]["tiered"]
+        assert after["estimated"]["current"] == pytest.approx(promised, rel=0.05)
+        assert document["advice"] == []
+
+    await eventually(freed, timeout_s=90)
 
 
 async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated_cluster, tmp_path):
@@ -43,7 +83,7 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
         async def settled():
             found = {each.name: each for each in (await read_extents(session)).topics}
             active = cluster.any.services.logs.get("tiered", 0).active_base_offset
-            assert found["tiered"].partitions[0].bucket.end_offset == active > 0
+            assert found["tiered"].partitions[0].bucket.next_offset == active > 0
             assert found["coordinated"].partitions[0].wal[:2] == (0, 200)
             assert found["diskless"].partitions[0].wal[:2] == (0, 200)
             assert found["untiered"].disk_bytes == file_bytes("broker-*/*/untiered-0/*.log")
@@ -64,10 +104,10 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
 
     assert [each.puts_per_second for each in limits] == [50, 50]
 
-    (tmp_path / "prices").write_text(f"disk_per_gib_month = {2**30}")
-    document = await admin.json("cost", "--prices", str(tmp_path / "prices"))
+    document = await admin.json("cost")
     rows = {each["kind"]: each for each in document["topics"]}
-    assert rows["untiered"]["estimated"]["current"]["disk_cost"] == found["untiered"].disk_bytes
+    assert {each["no_estimate"] for each in rows.values()} == {"too_little_data"}
+    assert document["total_cost"] is None
     assert rows["tiered"]["measured"]["remote_bytes"] == found["tiered"].remote_bytes
     listed = (await admin.json("topics", "list", "--sizes"))["topics"]
     assert {each["topic"]: each["wal_bytes"] for each in listed if "wal_bytes" in each} == {
@@ -85,6 +125,8 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
         assert re.search(expected, " ".join(shown.out.split())), shown
         assert max(map(len, shown.out.splitlines())) <= 120
     assert "does not exist" in (await admin.run("cost", "missing")).err
+
+    await follow_the_advice_to_tier(cluster, admin, tmp_path)
 
     await cluster.stop(2)
     document = await admin.json("cost", "untiered")
@@ -117,7 +159,6 @@ async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_serve
         assert [tuple(each.growth) for each in small.partitions] == [(77, 10, 200), (0, 10, 200)]
         assert (await read_extents(session, "small")).topics == [small]
 
-        peer = session.peer(Role.METADATA)
-        snapshot = await read_snapshot(peer)
-        for_older_service = await sources._add_up_listings(peer, snapshot, "small")
+        snapshot = await session.metadata.snapshot()
+        for_older_service = await sources._add_up_listings(session.metadata, snapshot, "small")
         assert for_older_service == await sources.read_remote_usage(session, snapshot, "small")

@@ -6,7 +6,9 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_admin.costs.extents import Extent, combine
 from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, MONTH_S, Assumptions, estimate_costs
+from aquifer_admin.costs.rates import NoEstimate
 from aquifer_admin.costs.sources import BrokerUsage
+from aquifer_admin.web.templating import load_templates
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 
@@ -15,6 +17,8 @@ NOW_MS = 1_800_000_000_000
 AGE_S = 102_400
 """At 1 MiB/s, a topic gains 100 GiB in this time. A record has 1 KiB."""
 RECORDS_PER_GIB = 2**20
+DAY_S = 86_400
+HALF_SEGMENT = GIB // 2
 TIERED = {"remote.storage.enable": "true"}
 DISKLESS = TIERED | {"diskless.enable": "true"}
 
@@ -51,7 +55,7 @@ def segments(topic, count):
 
 
 def extents(topics, remote=(), racks="abc", down=()):
-    """`topics`: the configs of each, and the log that its three replicas report."""
+    """`topics`: the configs of each, and the log that its three replicas report. By default, retention is just full."""
     snapshot = ClusterSnapshot(
         brokers=[
             {"broker_id": n, "rack": rack.strip(), "alive": True} for n, rack in enumerate(racks)
@@ -73,33 +77,37 @@ def extents(topics, remote=(), racks="abc", down=()):
         else BrokerUsage(broker_id=n, logs=logs)
         for n in range(len(racks))
     ]
-    return combine(snapshot, snapshot.topics, remote, brokers)
+    return combine(snapshot, snapshot.topics, remote, brokers, {"retention.ms": AGE_S * 1000})
 
 
 def priced(found, **assumed):
     costs = estimate_costs(found, assumptions=Assumptions(**assumed), now_ms=NOW_MS)
-    return {each.extents.name: each for each in costs.topics}
+    return {each.extents.name: each.estimate or each.no_estimate for each in costs.topics}
 
 
 def test_an_untiered_topic_pays_for_replicas_and_traffic():
     topic = priced(extents({"t": ({}, log())}))["t"]
-    assert (topic.write_bytes_per_s, topic.window_ms) == (MIB, AGE_S * 1000)
+    assert (topic.rate.bytes_per_s, topic.rate.window_ms) == (MIB, AGE_S * 1000)
     bill = topic.current
     assert bill == topic.untiered
-    assert (bill.disk_bytes, bill.store_bytes, bill.puts) == (300 * GIB, 0, 0)
+    assert (bill.disk_bytes, bill.store_bytes, bill.puts) == (301.5 * GIB, 0, 0)
     assert bill.cross_zone_bytes == pytest.approx(MIB * MONTH_S * (2 + 2 / 3 + 2 / 3))
-    assert bill.total_cost == pytest.approx(24 + 171.09375)
-    assert (topic.tiered.disk_bytes, topic.tiered.store_bytes) == (3 * 3600 * MIB, 100 * GIB)
+    assert bill.total_cost == pytest.approx(24.12 + 171.09375)
+    assert (topic.tiered.disk_bytes, topic.tiered.store_bytes) == (
+        3 * (3600 * MIB + HALF_SEGMENT),
+        100 * GIB,
+    )
     assert topic.diskless.gets == 12 * 3 * MONTH_S
     assert topic.diskless.puts == pytest.approx((12 + (5 + 600 / 32) / 600) * MONTH_S)
 
 
 def test_a_tiered_topic_counts_each_record_once_in_its_alternatives():
-    topic = priced(extents({"t": (TIERED, log(10, 98))}, [segments("t", 98)]))["t"]
-    assert topic.write_bytes_per_s == pytest.approx(MIB)
-    assert (topic.current.disk_bytes, topic.current.store_bytes) == (30 * GIB, 98 * GIB)
+    configs = TIERED | {"local.retention.bytes": str(10 * GIB)}
+    topic = priced(extents({"t": (configs, log(10, 98))}, [segments("t", 98)]))["t"]
+    assert topic.rate.bytes_per_s == pytest.approx(MIB)
+    assert (topic.current.disk_bytes, topic.current.store_bytes) == (31.5 * GIB, 100 * GIB)
     assert topic.current.puts == pytest.approx(37 * MONTH_S / 1024, abs=1)
-    assert (topic.untiered.disk_bytes, topic.diskless.store_bytes) == (300 * GIB, 100 * GIB)
+    assert (topic.untiered.disk_bytes, topic.diskless.store_bytes) == (301.5 * GIB, 100 * GIB)
 
 
 def test_copies_that_a_restarted_broker_has_not_heard_of_count_once():
@@ -145,7 +153,7 @@ def test_topics_that_become_diskless_together_pay_for_their_files_once():
             each.diskless.total_cost - each.diskless.request_cost
             if each.diskless
             else each.current.total_cost
-            for each in found.topics
+            for each in (topic.estimate for topic in found.topics)
         )
 
     before, after = costs({}), costs(DISKLESS)
@@ -157,12 +165,13 @@ def test_topics_that_become_diskless_together_pay_for_their_files_once():
 def test_few_batches_need_few_uploads():
     wal = {"start_offset": 0, "end_offset": 10_240, "size_bytes": 10 * MIB}
     topic = priced(extents({"t": (DISKLESS, log(wal=wal, records_per_batch=1024))}))["t"]
-    assert (topic.current.gets, topic.current.store_bytes) == (3 * MONTH_S, 10 * MIB)
+    assert (topic.current.gets, topic.current.store_bytes) == (3 * MONTH_S, 100 * GIB)
 
 
 def test_a_compacted_topic_has_no_alternative():
     topic = priced(extents({"t": ({"cleanup.policy": "compact"}, log())}))["t"]
     assert (topic.tiered, topic.diskless) == (None, None)
+    assert (topic.retention, topic.current.disk_bytes) == (None, 300 * GIB)
 
 
 def test_segments_of_an_unknown_topic_are_apache_kafkas():
@@ -171,7 +180,7 @@ def test_segments_of_an_unknown_topic_are_apache_kafkas():
     assert (topic.is_apache_kafka, topic.disk_bytes, topic.wal_bytes) == (True, None, 0)
     assert topic.partitions[0].bucket == Extent(0, 100 * RECORDS_PER_GIB, 100 * GIB)
     cost = priced(found)["kafka"]
-    assert (cost.write_bytes_per_s, cost.untiered.disk_bytes) == (MIB, 300 * GIB)
+    assert (cost.rate.bytes_per_s, cost.current.store_bytes) == (MIB, 7 * DAY_S * MIB)
 
 
 def test_a_silent_broker_is_named_and_never_counted_as_empty():
@@ -180,14 +189,15 @@ def test_a_silent_broker_is_named_and_never_counted_as_empty():
     assert found.topics[0].disk_bytes == 200 * GIB
     found = extents({"t": (DISKLESS, log())}, down=[0, 1, 2])
     assert (found.topics[0].disk_bytes, found.topics[0].wal_bytes) == (None, None)
-    assert not priced(found)["t"].is_known
+    assert priced(found)["t"] is NoEstimate.NOT_REPORTED
 
 
 def test_with_the_metadata_topic_the_size_of_segments_is_estimated():
     found = extents({"t": (TIERED, log(10, 98)), "metadata": ({STATE_CONFIG: "active"}, log())})
-    topic = priced(found)["t"]
-    assert topic.extents.partitions[0].bucket == Extent(0, 98 * RECORDS_PER_GIB, None)
-    assert (topic.extents.remote_bytes, topic.current.store_bytes) == (None, 98 * GIB)
+    topic = found.topics[1]
+    assert topic.partitions[0].bucket == Extent(0, 98 * RECORDS_PER_GIB, None)
+    assert (topic.remote_bytes, topic.partitions[0].retained_bytes) == (None, 100 * GIB)
+    assert priced(found)["metadata"].tiered is None
 
 
 def test_the_default_limits_are_the_brokers():
@@ -195,3 +205,96 @@ def test_the_default_limits_are_the_brokers():
     assert DEFAULT_WAL_LIMITS.puts_per_second == defaults["diskless.wal.puts.per.second"]
     assert DEFAULT_WAL_LIMITS.file_bytes == defaults["diskless.wal.file.bytes"]
     assert DEFAULT_WAL_LIMITS.segment_ms == defaults["diskless.segment.ms"]
+
+
+def aged(age_s, **more):
+    return log(growth={"since_ms": NOW_MS - age_s * 1000, "size_bytes": 100 * GIB}, **more)
+
+
+@pytest.mark.parametrize("kind", [{}, TIERED, DISKLESS])
+@pytest.mark.parametrize(
+    ("configs", "kept", "tail"),
+    [
+        ({"retention.ms": "2592000000"}, 30 * DAY_S * MIB, HALF_SEGMENT),
+        ({"retention.ms": "60000"}, 60 * MIB, HALF_SEGMENT),
+        ({"retention.bytes": str(5 * GIB)}, 5 * GIB, HALF_SEGMENT),
+        ({"retention.ms": "-1", "retention.bytes": str(500 * GIB)}, 500 * GIB, HALF_SEGMENT),
+        ({"retention.ms": "-1"}, 100 * GIB + 365 * DAY_S * MIB, 0),
+        ({"retention.ms": str(2**63 - 1)}, 100 * GIB + 365 * DAY_S * MIB, 0),
+    ],
+)
+def test_every_bill_stores_the_rate_times_the_retention(kind, configs, kept, tail):
+    topic = priced(extents({"t": (kind | configs, log())}))["t"]
+    assert topic.untiered.disk_bytes == 3 * (kept + tail)
+    assert topic.tiered.store_bytes == topic.diskless.store_bytes == kept
+
+
+def test_remote_retention_replaces_that_of_a_tiered_topic():
+    configs = TIERED | {"remote.log.retention.minutes": "10000"}
+    bill = priced(extents({"t": (configs, log())}))["t"].current
+    assert (bill.disk_bytes, bill.store_bytes) == (301.5 * GIB, 600_000 * MIB)
+
+
+def test_tiering_saves_only_with_the_local_retention_that_is_named():
+    found = extents(
+        {
+            "before": ({}, log()),
+            "bare": (TIERED, log()),
+            "advised": (TIERED | {"local.retention.ms": "3600000"}, log(segment_ms=3_600_000)),
+            "stopped": (TIERED | {"remote.log.copy.disable": "true"}, log()),
+        }
+    )
+    costs = priced(found)
+    assert costs["advised"].current == costs["before"].tiered
+    assert costs["bare"].current.disk_bytes == costs["before"].current.disk_bytes
+    assert costs["stopped"].current == costs["before"].current
+    assert "local.retention.ms=1h" in " ".join(estimate_costs(found, now_ms=NOW_MS).assumed)
+
+
+@pytest.mark.parametrize(
+    "young",
+    [aged(0), aged(300), aged(3599), aged(-600), aged(59, log_start_offset=5), log(growth=None)],
+)
+def test_too_short_a_window_gives_no_figure(young):
+    costs = estimate_costs(extents({"t": ({}, young)}), now_ms=NOW_MS)
+    assert (costs.topics[0].estimate, costs.total_cost, costs.all_diskless_cost) == (None,) * 3
+    assert costs.omissions[0].startswith("No estimate for t: too little data")
+
+
+def test_a_topic_that_never_holds_an_hour_is_estimated_with_a_caution():
+    costs = estimate_costs(extents({"t": ({}, aged(300, log_start_offset=5))}), now_ms=NOW_MS)
+    assert costs.topics[0].estimate.rate.window_ms == 300_000
+    assert "less than an hour" in costs.assumed[-1]
+
+
+def test_an_idle_topic_pays_only_for_what_it_keeps():
+    idle = log(growth={"since_ms": NOW_MS - DAY_S * 1000, "start_offset": 100 * RECORDS_PER_GIB})
+    topic = priced(extents({"t": ({"retention.ms": "-1"}, idle)}))["t"]
+    assert topic.current.total_cost == pytest.approx(300 * 0.08)
+    assert topic.tiered.total_cost == topic.diskless.total_cost == pytest.approx(100 * 0.023)
+
+
+def test_apache_kafkas_rate_needs_two_segments_and_its_retention_shows_once_it_deletes():
+    expiring = segments("expiring", 100)
+    expiring.start_offset = 5
+    costs = priced(extents({}, [segments("new", 1), expiring]))
+    assert costs["new"] is NoEstimate.TOO_LITTLE_DATA
+    assert costs["expiring"].current.store_bytes == 99 * GIB
+
+
+@pytest.mark.parametrize(
+    ("logs", "down", "value", "note"),
+    [
+        ([log()], [], "195.21", "USD a month"),
+        ([log(), aged(5)], [], "195.21", "for 1 of 2 topics"),
+        ([log()], [0, 1, 2], "-", "too little data"),
+        ([LogUsage(), aged(5)], [], "-", "too little data"),
+        ([LogUsage()], [], "0.00", "USD a month"),
+    ],
+)
+def test_the_consoles_total_says_what_it_leaves_out(logs, down, value, note):
+    found = extents({f"t{n}": ({}, each) for n, each in enumerate(logs)}, down=down)
+    parts = load_templates().get_template("parts.html").module
+    shown = parts.cost_figure(estimate_costs(found, now_ms=NOW_MS))
+    assert f">{value}<" in shown
+    assert note in shown

@@ -1,5 +1,6 @@
 """`aquifer cost`: what each topic costs a month, and what it would cost as another kind."""
 
+import math
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -8,11 +9,13 @@ from typing import Annotated, Final
 import typer
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text.amounts import as_bytes, as_duration
+from rich.console import RenderableType
 from rich.text import Text
 
 from aquifer_admin.cluster.lookup import topic_in
-from aquifer_admin.costs.extents import read_extents
-from aquifer_admin.costs.model import Assumptions, Bill, Costs, TopicCost, estimate_costs
+from aquifer_admin.cluster.retention import Limit
+from aquifer_admin.costs.extents import Kind, read_extents
+from aquifer_admin.costs.model import Assumptions, Bill, Costs, Estimate, TopicCost, estimate_costs
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, as_money
@@ -21,6 +24,7 @@ from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, sentences, stacked, table
 
 _MOST_ASSUMED: Final = 10_000
+_MOST_ADVISED: Final = 3
 
 _TOPIC: Final = Column(key="topic", header="TOPIC")
 _MEASURED: Final = (
@@ -43,6 +47,13 @@ _ESTIMATED: Final = (
     Column(key="puts", header="PUTS", show=as_count, justify="right"),
     Column(key="gets", header="GETS", show=as_count, justify="right"),
     Column(key="cross_zone_bytes", header="BETWEEN ZONES", show=as_bytes, justify="right"),
+)
+_STORED: Final = (
+    _TOPIC,
+    Column(key="retention", header="RETENTION", justify="right"),
+    Column(key="local_retention", header="LOCAL IF TIERED", justify="right"),
+    Column(key="disk_bytes", header="ON DISKS", show=as_bytes, justify="right"),
+    Column(key="store_bytes", header="IN THE BUCKET", show=as_bytes, justify="right"),
 )
 _PRICED: Final = {
     "disk_cost": "DISKS",
@@ -112,39 +123,78 @@ async def cost(
         "topics": [_document(each) for each in costs.topics],
         "assumptions": list(costs.assumed),
         "notices": list(costs.notices),
+        "advice": _advice(costs),
     }
-    rows = _rows(costs, document["topics"])
-    title = f"Estimated cost, {prices.currency} a month"
-    body = stacked(
-        table("Measured: stored now", _MEASURED, rows),
-        table("Estimated: requests and traffic a month", _ESTIMATED, rows),
-        table(title, _COSTS, rows + [_total(rows, costs)] * (len(rows) > 1)),
-        sentences([*costs.notices, _prices_text(costs, price_file), *costs.assumed]),
-    )
-    return Report(document=document, body=body if rows else stacked("Topics: none"))
+    return Report(document=document, body=_body(costs, document["advice"], price_file))
+
+
+def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> RenderableType:
+    if not costs.topics:
+        return stacked("Topics: none")
+    measured = [
+        _measured(each) | {"topic": _name(each), "kind": each.extents.kind.value}
+        for each in costs.topics
+    ]
+    tables = [table("Measured: stored now", _MEASURED, measured)]
+    texts = [*costs.notices, *costs.omissions]
+    if rows := [_row(_name(each), each.estimate) for each in costs.topics if each.estimate]:
+        total = [_total(rows, costs)] if len(rows) > 1 and costs.total_cost is not None else []
+        tables += [
+            table("Estimated: requests and traffic a month", _ESTIMATED, rows),
+            table("Estimated: stored at full retention", _STORED, rows),
+            table(f"Estimated cost, {costs.prices.currency} a month", _COSTS, rows + total),
+        ]
+        texts += [_prices_text(costs, price_file), *costs.assumed]
+    return stacked(*tables, sentences([*texts, *advice]))
+
+
+def _advice(costs: Costs) -> list[str]:
+    """For the most expensive topics that pay for both disks and bucket, or would be cheaper tiered."""
+    texts = []
+    for each in costs.topics:
+        topic, priced = each.extents, each.estimate
+        saves = priced and priced.tiered and priced.tiered.total_cost < priced.current.total_cost
+        if not topic.is_apache_kafka and (saves or topic.kind is Kind.TIERED):
+            texts.append(topic.retention.advice(topic.name))
+    return list(filter(None, texts))[:_MOST_ADVISED]
 
 
 def _document(priced: TopicCost) -> Document:
     topic = priced.extents
-    estimated = {
-        "write_bytes_per_s": round(priced.write_bytes_per_s, 1),
-        "window_ms": priced.window_ms,
-        "current": _bill(priced.current),
-        **{each: _bill(getattr(priced, each)) for each in _ALTERNATIVES},
-    }
     return {
         "topic": topic.name,
         "topic_id": topic.topic_id,
         "kind": topic.kind.value,
         "apache_kafka": topic.is_apache_kafka,
-        "measured": {
-            "disk_bytes": topic.disk_bytes,
-            "wal_bytes": topic.wal_bytes,
-            "remote_bytes": topic.remote_bytes,
-            "remote_segments": topic.remote_segments,
-        },
-        "estimated": estimated if priced.is_known else None,
+        "measured": _measured(priced),
+        "estimated": priced.estimate and _estimated(priced.estimate),
+        "no_estimate": priced.no_estimate and priced.no_estimate.value,
     }
+
+
+def _measured(priced: TopicCost) -> Document:
+    topic = priced.extents
+    return {
+        "disk_bytes": topic.disk_bytes,
+        "wal_bytes": topic.wal_bytes,
+        "remote_bytes": topic.remote_bytes,
+        "remote_segments": topic.remote_segments,
+    }
+
+
+def _estimated(estimate: Estimate) -> Document:
+    return {
+        "write_bytes_per_s": round(estimate.rate.bytes_per_s, 1),
+        "window_ms": estimate.rate.window_ms,
+        "retention": _limit(estimate.retention),
+        "local_retention": _limit(estimate.local_retention),
+        **{each: _bill(getattr(estimate, each)) for each in ("current", *_ALTERNATIVES)},
+    }
+
+
+def _limit(limit: Limit | None) -> Document | None:
+    """Unlimited is -1, as in the configs."""
+    return limit and {key: -1 if math.isinf(each) else each for key, each in asdict(limit).items()}
 
 
 def _bill(bill: Bill | None) -> Document | None:
@@ -153,30 +203,32 @@ def _bill(bill: Bill | None) -> Document | None:
     return asdict(bill) | {key: _rounded(getattr(bill, key)) for key in _PRICED}
 
 
-def _rounded(amount: float) -> float:
+def _rounded(amount: float | None) -> float | None:
     """To nine significant digits, which hides the noise of floating point and keeps tiny amounts."""
-    return float(f"{amount:.9g}")
+    return None if amount is None else float(f"{amount:.9g}")
 
 
-def _rows(costs: Costs, documents: Sequence[Document]) -> list[Document]:
-    rows = []
-    for priced, each in zip(costs.topics, documents, strict=True):
-        row: Document = dict.fromkeys(column.key for column in (*_ESTIMATED, *_COSTS))
-        if estimated := each["estimated"]:
-            row |= estimated | estimated["current"]
-            row |= {key: estimated[key] and estimated[key]["total_cost"] for key in _ALTERNATIVES}
-        row |= each["measured"] | {"topic": each["topic"], "kind": each["kind"]}
-        if priced.extents.is_apache_kafka:
-            row["topic"] += " (Apache Kafka)"
-        rows.append(row)
-    return rows
+def _name(priced: TopicCost) -> str:
+    return priced.extents.name + " (Apache Kafka)" * priced.extents.is_apache_kafka
+
+
+def _row(name: str, estimate: Estimate) -> Document:
+    found = _estimated(estimate)
+    return {
+        **found,
+        **found["current"],
+        **{key: found[key] and found[key]["total_cost"] for key in _ALTERNATIVES},
+        "topic": name,
+        "retention": estimate.retention.text if estimate.retention else "compacted",
+        "local_retention": estimate.local_retention and estimate.local_retention.text,
+    }
 
 
 def _total(rows: Sequence[Document], costs: Costs) -> Document:
     """A topic that cannot have a kind counts as it is."""
-    known = [row for row in rows if row["total_cost"] is not None]
-    return {"topic": "(all)", "diskless": costs.all_diskless_cost} | {
-        key: sum(row["total_cost"] if row[key] is None else row[key] for row in known)
+    name = "(all)" if len(rows) == len(costs.topics) else f"({len(rows)} of {len(costs.topics)})"
+    return {"topic": name, "diskless": costs.all_diskless_cost} | {
+        key: sum(row["total_cost"] if row[key] is None else row[key] for row in rows)
         for key in (*_PRICED, "untiered", "tiered")
     }
 

@@ -1,23 +1,21 @@
 """`aquifer why`: explain why a segment is still local, not yet deleted, or unreadable."""
 
-from functools import partial
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
-from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import find_topic, partitions_of
-from aquifer_admin.cluster.topic_lookup import TopicIdOption
+from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
 from aquifer_admin.output.documents import Document
-from aquifer_admin.segments.explanations import explanation as explanation  # noqa: PLC0414
 from aquifer_admin.segments.explanations import read_explanations
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
-from aquifer_admin.terminal.command import command
-from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
-from aquifer_admin.wal.journal import read_pins
-from aquifer_admin.wal.pins import pin_document
+from aquifer_admin.terminal.command import TopicIdOption, command
+from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
+from aquifer_admin.wal.pins import coordinated_pins
 
 _EXPLANATION = (
     Column(key="partition", header="PARTITION", justify="right"),
@@ -67,20 +65,26 @@ async def why(
         raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
         raise typer.BadParameter("pass --offset or --segment, not both")
-    found = await find_topic(session.peer(Role.METADATA), topic, topic_id)
+    found = await find_topic(session.metadata, topic, topic_id)
     partitions = partitions_of(found, partition)
-    with progress_by_count() as progress:
-        advance = partial(progress.advance, progress.add_task("explaining", total=len(partitions)))
-        rows = await read_explanations(
-            session, partitions, offset=offset, segment=segment, advance=advance
+    with progress_by_count() as bars:
+        explanations = await read_explanations(
+            session, partitions, offset=offset, segment=segment, progress=as_bars(bars)
         )
+    rows = [asdict(each) for each in explanations]
     document: Document = {"topic": topic, "explanations": rows}
-    caption = None
-    if not is_true(found.configs, REMOTE_STORAGE_ENABLE):
-        caption = f"The topic is not tiered, so no manager copies it; see {REMOTE_STORAGE_ENABLE}."
-    body = table(f"Explanations for {topic}", _EXPLANATION, rows, caption=caption)
+    body = table(f"Explanations for {topic}", _EXPLANATION, rows)
+    snapshot = await session.metadata.snapshot()
+    # The settings of Apache Kafka's topics are not known here.
+    if any(each.topic_id == found.topic_id for each in snapshot.topics):
+        defaults = await read_topic_defaults(session.metadata, snapshot)
+        if advice := retention_of(found.configs, defaults).advice(topic):
+            body = stacked(body, advice)
     if is_coordinated(found.configs):
-        pins = map(pin_document, await read_pins(session, found.topic_id))
-        document["wal_pins"] = [each for each in pins if partition in (None, each["partition"])]
+        document["wal_pins"] = [
+            {key: value for key, value in asdict(each).items() if key != "files"}
+            for each in await coordinated_pins(session, found.topic_id)
+            if partition in (None, each.partition)
+        ]
         body = stacked(body, table("Still in the WAL", _PIN, document["wal_pins"]))
     return Report(document=document, body=body)

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, WalLimits
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
@@ -17,14 +17,15 @@ from aquifer_core.config.topic import (
     may_have_placeholders,
 )
 
-from aquifer_admin.cluster.lookup import read_snapshot, topic_in
+from aquifer_admin.cluster.lookup import topic_in
+from aquifer_admin.cluster.retention import Retention, read_topic_defaults, retention_of
 from aquifer_admin.costs.sources import (
     BrokerUsage,
     read_broker_usage,
     read_remote_usage,
     uses_metadata_topic,
 )
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 
 METADATA_TOPIC_NOTICE: Final = "Remote sizes need segment metadata in PostgreSQL."
 
@@ -39,11 +40,16 @@ class Kind(StrEnum):
 
 
 class Extent(NamedTuple):
-    """The offsets from `start_offset` up to `end_offset`, exclusive, and their size if it is known."""
+    """The offsets from `start_offset` to the one before `next_offset`, and their size if it is known."""
 
     start_offset: int
-    end_offset: int
+    next_offset: int
     size_bytes: int | None
+
+    @property
+    def end_offset(self) -> int:
+        """The former name of `next_offset`."""
+        return self.next_offset
 
 
 class Growth(NamedTuple):
@@ -65,7 +71,8 @@ class PartitionExtents(NamedTuple):
 
     Attributes:
         leader: None without one, and for Apache Kafka.
-        start_offset, end_offset: of the log; of the bucket's part if no broker has reported it.
+        start_offset, end_offset: the log start offset and log end offset; those of the bucket's part if no
+            broker has reported the log.
         bucket: the finished segments. They may start before the log does.
         wal: the records that wait in WAL files to be tiered.
         disk: the leader's local offsets, with the bytes of all replicas and diskless caches.
@@ -95,6 +102,7 @@ class TopicExtents:
     Attributes:
         known: None for a topic of Apache Kafka, of which only the segments are visible.
         partitions: by number.
+        retention: Kafka's defaults for a topic of Apache Kafka.
     """
 
     name: str
@@ -102,6 +110,7 @@ class TopicExtents:
     kind: Kind
     known: cluster_pb2.Topic | None
     partitions: Sequence[PartitionExtents]
+    retention: Retention
 
     @property
     def is_apache_kafka(self) -> bool:
@@ -154,7 +163,7 @@ async def read_extents(
 ) -> Extents:
     """All topics, or those with a name, of the broker nodes and of Apache Kafka clusters.
 
-    Makes one call to the metadata service and one to each broker, whatever the number of partitions.
+    Makes two calls to the metadata service and one to each broker, whatever the number of partitions.
     A broker that does not answer becomes a notice.
 
     Args:
@@ -166,7 +175,7 @@ async def read_extents(
         AquiferError: the metadata service failed.
     """
     if snapshot is None:
-        snapshot = await read_snapshot(session.peer(Role.METADATA))
+        snapshot = await session.metadata.snapshot()
     topics = [each for each in snapshot.topics if topic in (None, each.name)]
     holders = {each for known in topics for part in known.partitions for each in part.replicas}
     # Any live broker may have a copy of a coordinated partition.
@@ -176,11 +185,12 @@ async def read_extents(
     )
     try:
         remote = await read_remote_usage(session, snapshot, topic or "")
+        defaults = await read_topic_defaults(session.metadata, snapshot)
         brokers = await reports
     finally:
         reports.cancel()
         await asyncio.gather(reports, return_exceptions=True)
-    found = combine(snapshot, topics, remote, brokers)
+    found = combine(snapshot, topics, remote, brokers, defaults)
     if topic is not None and not found.topics:
         topic_in(snapshot, topic)
     return found
@@ -191,6 +201,7 @@ def combine(
     topics: Sequence[cluster_pb2.Topic],
     remote: Iterable[RemoteUsage],
     brokers: Sequence[BrokerUsage],
+    defaults: Mapping[str, Any] | None = None,
 ) -> Extents:
     """Joins the answers for some topics of a snapshot. Other topics with segments are Apache Kafka's."""
     by_topic: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
@@ -203,7 +214,9 @@ def combine(
             logs[key][broker.broker_id] = log
     knows_segments = not uses_metadata_topic(snapshot)
     found = [
-        _topic(each, by_topic.pop(each.topic_id, {}) if knows_segments else None, logs)
+        _topic(
+            each, by_topic.pop(each.topic_id, {}) if knows_segments else None, logs, defaults or {}
+        )
         for each in topics
     ]
     ours = {each.topic_id for each in snapshot.topics}
@@ -236,6 +249,7 @@ def _topic(
     known: cluster_pb2.Topic,
     remote: Mapping[int, RemoteUsage] | None,
     logs: Mapping[tuple[str, int], Mapping[int, LogUsage]],
+    defaults: Mapping[str, Any],
 ) -> TopicExtents:
     topic_id, configs = known.topic_id, dict(known.configs)
     has_wal = may_have_placeholders(configs)
@@ -251,7 +265,12 @@ def _topic(
     ]
     kind = kind_of(configs)
     return TopicExtents(
-        name=known.name, topic_id=topic_id, kind=kind, known=known, partitions=partitions
+        name=known.name,
+        topic_id=topic_id,
+        kind=kind,
+        known=known,
+        partitions=partitions,
+        retention=retention_of(configs, defaults),
     )
 
 
@@ -263,6 +282,7 @@ def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
         topic_id=where.topic_id,
         kind=Kind.TIERED,
         known=None,
+        retention=Retention({REMOTE_STORAGE_ENABLE: True}),
         partitions=partitions,
     )
 

@@ -1,27 +1,26 @@
 """What each topic costs a month, as it is and as another kind. docs/use/cost.md gives the formulas."""
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import WalLimits
-from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.runtime.clock import SystemClock
 
-from aquifer_admin.costs.extents import Extents, Kind, TopicExtents, read_extents
+from aquifer_admin.cluster.retention import ADVISED_LOCAL_MS, Limit, Retention
+from aquifer_admin.costs.extents import Extents, Kind, TopicExtents
 from aquifer_admin.costs.prices import DEFAULT_PRICES, GIB, Prices
-from aquifer_admin.services.connection import Session
+from aquifer_admin.costs.rates import RELIABLE_WINDOW_MS, NoEstimate, WriteRate, write_rate
+from aquifer_admin.costs.storage import projected_bytes
 
 MONTH_S: Final = 730 * 3600
 DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, segment_ms=600_000)
 """The broker's defaults, for when no broker reports its own."""
 
-_SHORTEST_WINDOW_S: Final = 60
-_RELIABLE_WINDOW_MS: Final = 3_600_000
 _USUAL_REPLICAS: Final = 3
 """Also the zones and brokers that are assumed of an Apache Kafka cluster."""
-_ASSUMED_LOCAL_S: Final = 3600
+_MOST_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
 _MIRROR_PUTS_PER_S: Final = 1.0
@@ -43,7 +42,7 @@ class Assumptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bill:
-    """A topic as one kind: its stored bytes, its monthly requests and traffic, and their monthly costs."""
+    """A topic as one kind: the bytes that it will store, its monthly requests and traffic, and their monthly costs."""
 
     disk_bytes: int
     store_bytes: int
@@ -62,36 +61,42 @@ class Bill:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TopicCost:
-    """One topic. The sizes of `extents` are measured; all else is estimated from them.
+class Estimate:
+    """A month of a topic at its write rate, once it has filled its retention.
 
     Attributes:
-        window_ms: the longest time over which a partition's write rate was averaged; None without one.
-        untiered, tiered, diskless: `current` for the topic's own kind. None if compaction rules a kind out.
+        retention: what all bills assume; None if compaction decides the size.
+        local_retention: what `tiered` assumes.
+        untiered, tiered, diskless: `current` for the topic's own kind. None if the topic cannot be tiered.
     """
 
-    extents: TopicExtents
-    write_bytes_per_s: float
-    window_ms: int | None
+    rate: WriteRate
+    retention: Limit | None
+    local_retention: Limit | None
     current: Bill
     untiered: Bill
     tiered: Bill | None
     diskless: Bill | None
 
-    @property
-    def is_known(self) -> bool:
-        """False if neither a broker nor a segment tells of the topic, so that its bills say nothing."""
-        return self.extents.disk_bytes is not None or bool(self.extents.remote_bytes)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicCost:
+    """One topic: its measured `extents`, and either an `estimate` or the reason for none."""
+
+    extents: TopicExtents
+    estimate: Estimate | None = None
+    no_estimate: NoEstimate | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Costs:
-    """The answer of `read_costs`.
+    """The answer of `estimate_costs`.
 
     Attributes:
-        topics: the most expensive first.
+        topics: the most expensive first, and those without an estimate last.
         notices: what is missing from the figures.
         assumed: what the estimates rest on; one sentence each.
+        total_cost: of the topics that have an estimate, as they are. None if that leaves out all that cost anything.
         all_diskless_cost: if all `topics` that can became diskless together. They would share WAL files,
             so it can be far below the sum of their alternatives.
     """
@@ -100,12 +105,22 @@ class Costs:
     topics: Sequence[TopicCost]
     notices: Sequence[str]
     assumed: Sequence[str]
-    all_diskless_cost: float
+    total_cost: float | None
+    all_diskless_cost: float | None
 
     @property
-    def total_cost(self) -> float:
-        """Of all topics as they are, per month."""
-        return sum(each.current.total_cost for each in self.topics)
+    def estimated_topics(self) -> int:
+        """How many topics the totals cover."""
+        return sum(each.estimate is not None for each in self.topics)
+
+    @property
+    def omissions(self) -> list[str]:
+        """Which topics have no estimate; one sentence for each reason."""
+        return [
+            f"No estimate for {_listed(names)}: {reason.text}."
+            for reason in NoEstimate
+            if (names := [each.extents.name for each in self.topics if each.no_estimate is reason])
+        ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,36 +128,19 @@ class _Load:
     """The inputs of a topic's bills.
 
     Attributes:
-        batches_per_s: one per record, unless the broker knows that there are fewer.
-        written_partitions: those with a write rate.
+        settings: the topic's own.
+        tiered_settings: its own if it is tiered, and otherwise with the advised changes.
         crossings: followers in another zone than their leader, per partition.
     """
 
     topic: TopicExtents
-    bytes_per_s: float
-    batches_per_s: float
-    window_ms: int | None
-    written_partitions: int
-    retained_bytes: int
-    segment_bytes: int
-    segment_s: float
+    rate: WriteRate
+    settings: Retention
+    tiered_settings: Retention
     replicas: float
     crossings: float
     zones: int
     brokers: int
-
-
-async def read_costs(
-    session: Session,
-    prices: Prices = DEFAULT_PRICES,
-    assumptions: Assumptions | None = None,
-) -> Costs:
-    """The costs of all topics, which depend on each other because diskless topics share WAL files.
-
-    Raises:
-        AquiferError: the metadata service failed.
-    """
-    return estimate_costs(await read_extents(session), prices, assumptions)
 
 
 def estimate_costs(
@@ -156,29 +154,40 @@ def estimate_costs(
     """Prices topics, or `only` those with some names, without any call. `extents` must have all topics."""
     cluster = _Cluster(extents, prices, assumptions or Assumptions())
     now_ms = SystemClock().now_ms() if now_ms is None else now_ms
-    loads = [cluster.load_of(each, now_ms) for each in extents.topics]
+    loads, omitted = [], []
+    for topic in extents.topics:
+        rate = write_rate(topic, now_ms)
+        if isinstance(rate, WriteRate):
+            loads.append(cluster.load_of(topic, rate))
+        elif only is None or topic.name in only:
+            omitted.append(TopicCost(extents=topic, no_estimate=rate))
     sharing = {kind: [each for each in loads if each.topic.kind is kind] for kind in _DISKLESS}
     writers = {kind: _WalWriters(cluster.limits, kind, sharing[kind]) for kind in _DISKLESS}
     loads = [each for each in loads if only is None or each.topic.name in only]
-    topics = [cluster.cost_of(each, writers) for each in loads]
+    estimates = [(each, cluster.estimate(each, writers)) for each in loads]
+    estimates.sort(key=lambda each: -each[1].current.total_cost)
     joining = [
-        load
-        for load, priced in zip(loads, topics, strict=True)
-        if priced.diskless and load.topic.kind not in _DISKLESS
+        load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
     together = _WalWriters(cluster.limits, Kind.DISKLESS, sharing[Kind.DISKLESS] + joining)
     all_diskless = (
         cluster.bill(load, Kind.DISKLESS, {Kind.DISKLESS: together})
         if priced.diskless and load.topic.kind is not Kind.COORDINATED
         else priced.current
-        for load, priced in zip(loads, topics, strict=True)
+        for load, priced in estimates
     )
+
+    def total(bills: Iterable[Bill]) -> float | None:
+        amount = sum(each.total_cost for each in bills)
+        return None if omitted and not amount else amount
+
     return Costs(
         prices=prices,
-        topics=sorted(topics, key=lambda each: -each.current.total_cost),
+        topics=[TopicCost(extents=load.topic, estimate=each) for load, each in estimates] + omitted,
         notices=extents.notices,
-        assumed=cluster.assumed(loads),
-        all_diskless_cost=sum(each.total_cost for each in all_diskless),
+        assumed=_assumed_storage(loads) + cluster.assumed(loads) if loads else [],
+        total_cost=total(each.current for _, each in estimates),
+        all_diskless_cost=total(all_diskless),
     )
 
 
@@ -193,22 +202,22 @@ class _WalWriters:
         self._bytes_per_s = {False: 0.0, True: 0.0}
         self._batches_per_s = {False: 0.0, True: 0.0}
         for each in members:
-            self._bytes_per_s[each.topic.is_apache_kafka] += each.bytes_per_s
-            self._batches_per_s[each.topic.is_apache_kafka] += each.batches_per_s
+            self._bytes_per_s[each.topic.is_apache_kafka] += each.rate.bytes_per_s
+            self._batches_per_s[each.topic.is_apache_kafka] += each.rate.batches_per_s
 
     def share_of(self, load: _Load) -> tuple[float, float]:
         """WAL files and writes of the journal's mirror per second, for a member or a topic that joins them."""
-        if not load.bytes_per_s:
+        if not load.rate.bytes_per_s:
             return 0, 0
         bytes_per_s = self._bytes_per_s[load.topic.is_apache_kafka]
         batches_per_s = self._batches_per_s[load.topic.is_apache_kafka]
         if load.topic.topic_id not in self._members:
-            bytes_per_s += load.bytes_per_s
-            batches_per_s += load.batches_per_s
+            bytes_per_s += load.rate.bytes_per_s
+            batches_per_s += load.rate.batches_per_s
         paced = min(batches_per_s, load.brokers * self._limits.puts_per_second)
         files = max(paced, bytes_per_s / self._limits.file_bytes)
         mirror = min(files, _MIRROR_PUTS_PER_S) if self._kind is Kind.COORDINATED else 0
-        share = load.bytes_per_s / bytes_per_s
+        share = load.rate.bytes_per_s / bytes_per_s
         return files * share, mirror * share
 
 
@@ -223,55 +232,37 @@ class _Cluster:
         self._named_zones = len({each.rack for each in live if each.rack})
         self.limits = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
 
-    def load_of(self, topic: TopicExtents, now_ms: int) -> _Load:
-        bytes_per_s = batches_per_s = longest_s = 0.0
-        written = 0
-        for each in topic.partitions:
-            if (growth := each.growth) and growth.size_bytes:
-                window_s = max(_SHORTEST_WINDOW_S, (now_ms - growth.since_ms) / 1000)
-                batches = growth.records / max(1, each.log.records_per_batch if each.log else 1)
-                bytes_per_s += growth.size_bytes / window_s
-                batches_per_s += batches / window_s
-                longest_s = max(longest_s, window_s)
-                written += 1
-        log = next((each.log for each in topic.partitions if each.log is not None), None)
-        segment_bytes = log.segment_bytes if log else TOPIC_DEFINITIONS["segment.bytes"].default
-        segment_ms = log.segment_ms if log else TOPIC_DEFINITIONS["segment.ms"].default
-        if log is None and topic.remote_segments and topic.remote_bytes:
-            segment_bytes = max(1, topic.remote_bytes // topic.remote_segments)
+    def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
+        settings = _settings(topic, rate)
+        changes = {} if topic.kind is Kind.TIERED else settings.changes_to_tier()
         zones = self._zones(topic)
         replicas, crossings = self._placement(topic, zones)
         return _Load(
             topic=topic,
-            bytes_per_s=bytes_per_s,
-            batches_per_s=batches_per_s,
-            window_ms=round(longest_s * 1000) or None,
-            written_partitions=written,
-            retained_bytes=sum(each.retained_bytes for each in topic.partitions),
-            segment_bytes=segment_bytes,
-            segment_s=segment_ms / 1000,
+            rate=rate,
+            settings=settings,
+            tiered_settings=settings.changed(changes),
             replicas=replicas,
             crossings=crossings,
             zones=zones,
             brokers=_USUAL_REPLICAS if topic.is_apache_kafka else self._brokers,
         )
 
-    def cost_of(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> TopicCost:
+    def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
         topic = load.topic
         diskless = topic.kind if topic.kind in _DISKLESS else Kind.DISKLESS
         bills = {
             kind: self.bill(load, kind, writers) for kind in (Kind.UNTIERED, Kind.TIERED, diskless)
         }
-        policy = "" if topic.known is None else topic.known.configs.get("cleanup.policy", "")
-        is_compacted = "compact" in policy
-        return TopicCost(
-            extents=topic,
-            write_bytes_per_s=load.bytes_per_s,
-            window_ms=load.window_ms,
+        can_be_tiered = load.settings.can_be_tiered
+        return Estimate(
+            rate=load.rate,
+            retention=None if load.settings.is_compacted else load.settings.total,
+            local_retention=load.tiered_settings.local if can_be_tiered else None,
             current=bills[topic.kind],
             untiered=bills[Kind.UNTIERED],
-            tiered=None if is_compacted else bills[Kind.TIERED],
-            diskless=None if is_compacted else bills[diskless],
+            tiered=bills[Kind.TIERED] if can_be_tiered else None,
+            diskless=bills[diskless] if can_be_tiered else None,
         )
 
     def assumed(self, loads: Sequence[_Load]) -> list[str]:
@@ -286,13 +277,16 @@ class _Cluster:
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
         if any(each.topic.is_apache_kafka for each in loads):
             texts.append(
-                f"Apache Kafka's disks are not visible. Its topics are taken to have {_USUAL_REPLICAS}"
-                f" replicas in {zones or _USUAL_REPLICAS} zone(s), which keep an hour of records."
+                f"Apache Kafka's disks and settings are not visible. Its topics are taken to have {_USUAL_REPLICAS}"
+                f" replicas in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
+                " taken to be the age of their oldest segment, and at least 7d while they start at offset 0."
             )
         if any(each.topic.remote_bytes is None for each in loads):
             texts.append("Records in segments are taken to be as large as those on the brokers.")
-        if any((each.window_ms or _RELIABLE_WINDOW_MS) < _RELIABLE_WINDOW_MS for each in loads):
-            texts.append("Write rates of less than an hour are taken to last the whole month.")
+        if any((each.rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for each in loads):
+            texts.append(
+                "Some write rates rest on less than an hour, because older records are deleted."
+            )
         return texts
 
     def _zones(self, topic: TopicExtents) -> int:
@@ -317,18 +311,22 @@ class _Cluster:
         return replicas / partitions, crossings / partitions
 
     def bill(self, load: _Load, kind: Kind, writers: Mapping[Kind, _WalWriters]) -> Bill:
-        disk_bytes, store_bytes = self._stored(load, kind)
+        segment = self._segment(load, kind)
+        disk_bytes, store_bytes = map(round, _stored(load, kind, segment))
         elsewhere = 1 - 1 / load.zones
         if kind in _DISKLESS:
             files, mirror = writers[kind].share_of(load)
-            segment_s = min(load.segment_s, self.limits.segment_ms / 1000)
-            puts, gets = files + mirror + _segment_puts_per_s(load, segment_s), files * load.zones
+            puts, gets = (
+                files + mirror + _segment_puts_per_s(load.rate, segment),
+                files * load.zones,
+            )
             crossings = load.crossings if kind is Kind.DISKLESS else elsewhere * load.zones
-            traffic = load.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
+            traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
         else:
-            puts = _segment_puts_per_s(load, load.segment_s) if kind is Kind.TIERED else 0
+            is_copied = kind is Kind.TIERED and load.tiered_settings.is_copied
+            puts = _segment_puts_per_s(load.rate, segment) if is_copied else 0
             clients = 1 + self._assumptions.consumers
-            gets, traffic = 0, load.bytes_per_s * (load.crossings + clients * elsewhere)
+            gets, traffic = 0, load.rate.bytes_per_s * (load.crossings + clients * elsewhere)
         prices = self._prices
         return Bill(
             disk_bytes=disk_bytes,
@@ -342,30 +340,79 @@ class _Cluster:
             traffic_cost=prices.of_traffic(traffic * MONTH_S),
         )
 
-    def _stored(self, load: _Load, kind: Kind) -> tuple[int, int]:
-        """Bytes on disks and in the store: the measured ones for the topic's own kind."""
-        topic, retained = load.topic, load.retained_bytes
-        if kind is Kind.UNTIERED:
-            disk, store = retained * load.replicas, 0
-        elif kind is Kind.TIERED:
-            disk, store = (
-                min(retained, load.bytes_per_s * _ASSUMED_LOCAL_S) * load.replicas,
-                retained,
-            )
-        else:
-            disk, store = min(retained, load.bytes_per_s * self.limits.segment_ms / 1000), retained
-        if kind is topic.kind:
-            disk = disk if topic.disk_bytes is None else topic.disk_bytes
-            in_segments = retained - sum(each.untiered_bytes for each in topic.partitions)
-            store = in_segments + (topic.wal_bytes or 0)
-        return round(disk), store
+    def _segment(self, load: _Load, kind: Kind) -> Limit:
+        """When a segment rolls."""
+        settings = load.tiered_settings if kind is Kind.TIERED else load.settings
+        age_ms = min(
+            settings["segment.ms"], self.limits.segment_ms if kind in _DISKLESS else math.inf
+        )
+        return Limit(age_ms=age_ms, size_bytes=settings["segment.bytes"])
 
 
-def _segment_puts_per_s(load: _Load, segment_s: float) -> float:
+def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
+    """The topic's settings, with what a broker reports, or what Apache Kafka's segments suggest."""
+    seen = {}
+    if log := next((each.log for each in topic.partitions if each.log is not None), None):
+        seen = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
+    elif topic.is_apache_kafka:
+        has_expired = any(each.start_offset for each in topic.partitions)
+        least_ms = 0 if has_expired else topic.retention["retention.ms"]
+        seen = {
+            "segment.bytes": max(1, (topic.remote_bytes or 0) // (topic.remote_segments or 1)),
+            "retention.ms": max(rate.window_ms or 0, least_ms),
+            "local.retention.ms": ADVISED_LOCAL_MS,
+        }
+    return topic.retention.changed(seen)
+
+
+def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
+    """Bytes on disks and in the store. The topic's own kind is projected like the others."""
+    rate, total = load.rate, load.settings.total
+    if load.settings.is_compacted:
+        return sum(each.retained_bytes for each in rate.partitions) * load.replicas, 0
+    if kind is Kind.UNTIERED:
+        return projected_bytes(rate, total, segment) * load.replicas, 0
+    if kind in _DISKLESS:
+        return projected_bytes(rate, segment), projected_bytes(rate, total)
+    disk = projected_bytes(rate, load.tiered_settings.local, segment) * load.replicas
+    if not load.tiered_settings.is_copied:
+        return disk, load.topic.remote_bytes or 0
+    return disk, projected_bytes(rate, total)
+
+
+def _assumed_storage(loads: Sequence[_Load]) -> list[str]:
+    texts = [
+        "Every cost is for a month at the write rate, once the topic has grown to its retention.ms or"
+        " retention.bytes, or after one more year if that comes first."
+    ]
+    if any(each.settings.can_be_tiered and each.topic.kind is not Kind.TIERED for each in loads):
+        texts.append(
+            "As an alternative, tiered means local.retention.ms=1h unless a local retention is set, and"
+            " segment.ms of at most 1h. Tiering frees no disk without a local retention."
+        )
+    if any(each.settings.can_be_tiered for each in loads):
+        texts.append(
+            "Diskless topics pay for diskless.segment.ms of cache, not for all of diskless.cache.bytes."
+        )
+    if names := [each.topic.name for each in loads if each.settings.is_compacted]:
+        texts.append(
+            f"Compacted topics ({_listed(names)}) are taken to stay at today's size."
+            " Their write rate counts only the records that compaction has left."
+        )
+    return texts
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = len(names) - _MOST_NAMED
+    return ", ".join(names[:_MOST_NAMED]) + (f" and {more:,} more" if more > 0 else "")
+
+
+def _segment_puts_per_s(rate: WriteRate, segment: Limit) -> float:
     """Segments roll by size or by age, and a copy takes the requests that docs/install/sizing.md lists."""
-    if not load.bytes_per_s:
+    if not rate.bytes_per_s:
         return 0
-    by_age = min(load.written_partitions / segment_s, load.batches_per_s)
-    segments = max(load.bytes_per_s / load.segment_bytes, by_age)
-    size_bytes = load.bytes_per_s / segments
+    written = sum(each.bytes_per_s > 0 for each in rate.partitions)
+    by_age = min(written * 1000 / segment.age_ms, rate.batches_per_s)
+    segments = max(rate.bytes_per_s / segment.size_bytes, by_age)
+    size_bytes = rate.bytes_per_s / segments
     return segments * (3 if size_bytes <= 2 * _PART_BYTES else 5 + size_bytes / _PART_BYTES)

@@ -1,21 +1,19 @@
 """Asks the metadata service and the brokers for the usage of many partitions, in one call each."""
 
 from collections.abc import Sequence
-from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
 from aquifer_core.errors import AquiferError
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, read_segments_of_all
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import is_unsupported
 
 _FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
@@ -45,16 +43,14 @@ async def read_broker_usage(
     elif not broker.broker_log_address:
         found.problem = "it reports sizes only with remote.log.storage.enable=true"
     else:
-        peer = session.broker(broker.broker_log_address)
-        request = broker_pb2.ListLogUsageRequest(topic=topic)
-        pages = peer.read(BrokerLogServiceStub(peer.channel).ListLogUsage, request)
+        client = session.broker(broker.broker_log_address)
         try:
-            async with aclosing(pages):
+            async with client.list_log_usage.open(topic=topic) as pages:
                 async for page in pages:
                     found.logs |= {(each.topic_id, each.partition): each for each in page.logs}
                     found.wal_limits = page.wal_limits if page.HasField("wal_limits") else None
         except AquiferError as error:
-            problem = "upgrade it to this release" if _is_older(error) else error.message
+            problem = "upgrade it to this release" if is_unsupported(error) else error.message
             return BrokerUsage(broker_id=broker.broker_id, problem=problem)
     return found
 
@@ -70,29 +66,26 @@ async def read_remote_usage(
     session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str
 ) -> list[store_pb2.RemoteUsage]:
     """The segment totals of all topics with a name (empty: any), in any cluster."""
-    peer = session.peer(Role.METADATA)
-    request = store_pb2.ListRemoteUsageRequest(topic=topic)
-    pages = peer.read(RemoteStoreServiceStub(peer.channel).ListRemoteUsage, request)
     try:
-        async with aclosing(pages):
+        async with session.metadata.list_remote_usage.open(topic=topic) as pages:
             return [each async for page in pages for each in page.partitions]
     except AquiferError as error:
-        if not _is_older(error):
+        if not is_unsupported(error):
             raise
-    return await _add_up_listings(peer, snapshot, topic)
+    return await _add_up_listings(session.metadata, snapshot, topic)
 
 
 async def _add_up_listings(
-    peer: Peer, snapshot: cluster_pb2.ClusterSnapshot, topic: str
+    metadata: Metadata, snapshot: cluster_pb2.ClusterSnapshot, topic: str
 ) -> list[store_pb2.RemoteUsage]:
     """For a metadata service of an earlier release."""
     ours = {each.topic_id for each in snapshot.topics}
-    remote = await read_remote_partitions(peer, topic)
+    remote = await read_remote_partitions(metadata, topic)
     partitions = [each.partition for each in remote if each.partition.topic_id not in ours]
     if not uses_metadata_topic(snapshot):
         topics = (each for each in snapshot.topics if topic in ("", each.name))
         partitions += [where for each in topics for where in partitions_of(each)]
-    return list(map(_total, partitions, await read_segments_of_all(peer, partitions)))
+    return list(map(_total, partitions, await read_segments_of_all(metadata, partitions)))
 
 
 def _total(
@@ -114,7 +107,3 @@ def _total(
             first.max_timestamp_ms if first.max_timestamp_ms >= 0 else first.event_timestamp_ms
         ),
     )
-
-
-def _is_older(error: AquiferError) -> bool:
-    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)

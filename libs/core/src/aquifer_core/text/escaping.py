@@ -2,7 +2,7 @@
 
 import shlex
 
-__all__ = ["escaped", "escaped_lines", "one_line", "shell_word", "shortened"]
+__all__ = ["escaped", "escaped_lines", "one_line", "shell_arguments", "shell_word", "shortened"]
 
 
 def escaped(text: str) -> str:
@@ -37,3 +37,13 @@ def shell_word(text: str) -> str:
     data = text.encode(errors="surrogateescape")
     plain = set(range(0x20, 0x7F)) - set(b"\\'!")
     return "$'" + "".join(chr(each) if each in plain else f"\\x{each:02x}" for each in data) + "'"
+
+
+def shell_arguments(*values: object, options: str = "") -> str:
+    """The end of a command to paste: quoted positional values, then `options` as given.
+
+    If a value starts with a dash, as topic names and ids may, the values come last, after `--`.
+    """
+    words = [shell_word(str(each)) for each in values]
+    has_dash = any(str(each).startswith("-") for each in values)
+    return " ".join([options, "--", *words] if has_dash else [*words, options]).strip()

@@ -1,0 +1,183 @@
+"""How much a topic keeps and where, and the settings that move its records off the disks."""
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    REMOTE_STORAGE_ENABLE,
+    TOPIC_DEFINITIONS,
+    parse_topic_defaults,
+)
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.amounts import as_bytes, as_duration
+from aquifer_core.text.escaping import shell_arguments
+
+from aquifer_admin.services.metadata import Metadata
+
+ADVISED_LOCAL_MS: Final = 3_600_000
+_ADVISED_TEXT: Final = "1h"
+_SAME_AS_TOTAL: Final = -2
+_COPY_DISABLE: Final = "remote.log.copy.disable"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Limit:
+    """The age and size at which a partition's oldest segment is deleted; infinite if unlimited."""
+
+    age_ms: float = math.inf
+    size_bytes: float = math.inf
+
+    @property
+    def text(self) -> str:
+        """`7d0h or 1.0 GiB a partition`."""
+        parts = []
+        if math.isfinite(self.age_ms):
+            parts.append(as_duration(int(self.age_ms)))
+        if math.isfinite(self.size_bytes):
+            parts.append(f"{as_bytes(int(self.size_bytes))} a partition")
+        return " or ".join(parts) or "unlimited"
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """A topic's effective settings. `values` has the parsed configs that differ from the built-in defaults."""
+
+    values: Mapping[str, Any]
+
+    def __getitem__(self, key: str) -> Any:
+        return self.values.get(key, TOPIC_DEFINITIONS[key].default)
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether its keys decide its size."""
+        return "compact" in self["cleanup.policy"]
+
+    @property
+    def can_be_tiered(self) -> bool:
+        """False for a compacted topic, and for the metadata topic."""
+        return not self.is_compacted and STATE_CONFIG not in self.values
+
+    @property
+    def is_copied(self) -> bool:
+        """Whether new segments go to the bucket."""
+        return self[REMOTE_STORAGE_ENABLE] and not self[_COPY_DISABLE] and self.can_be_tiered
+
+    @property
+    def total(self) -> Limit:
+        """When records are deleted for good."""
+        if "delete" not in self["cleanup.policy"]:
+            return Limit()
+        age_ms, size_bytes = self["retention.ms"], self["retention.bytes"]
+        if self.is_copied:
+            age_ms = (self["remote.log.retention.minutes"] or 0) * 60_000 or age_ms
+            size_bytes = self["remote.log.retention.bytes"] or size_bytes
+        return Limit(age_ms=_bound(age_ms), size_bytes=_bound(size_bytes))
+
+    @property
+    def local(self) -> Limit:
+        """When records leave the disks."""
+        total = self.total
+        if not self.is_copied:
+            return total
+        return Limit(
+            age_ms=min(total.age_ms, self._local("retention.ms")),
+            size_bytes=min(total.size_bytes, self._local("retention.bytes")),
+        )
+
+    @property
+    def keeps_all_on_disk(self) -> bool:
+        """Whether no record leaves the disks before it is deleted for good."""
+        return not self[DISKLESS_ENABLE] and self.local == self.total
+
+    def changed(self, changes: Mapping[str, Any]) -> "Retention":
+        """With some parsed configs replaced."""
+        return Retention({**self.values, **changes})
+
+    def changes_to_tier(self) -> dict[str, Any]:
+        """The configs that tier the topic so that it frees disks. A local retention that does so is kept."""
+        changes: dict[str, Any] = {REMOTE_STORAGE_ENABLE: True, _COPY_DISABLE: False}
+        for key in ("retention.ms", "retention.bytes"):
+            # Accepted on an untiered topic, but refused on a tiered one.
+            if self._local(key) > _bound(self[key]):
+                changes[f"local.{key}"] = _SAME_AS_TOTAL
+        tiered = self.changed(changes)
+        if tiered.local == tiered.total and tiered.local.age_ms > ADVISED_LOCAL_MS:
+            changes["local.retention.ms"] = ADVISED_LOCAL_MS
+        # Only closed segments leave the disk, and a slow partition takes days to fill one.
+        changes["segment.ms"] = min(self["segment.ms"], ADVISED_LOCAL_MS)
+        return {key: value for key, value in changes.items() if value != self[key]}
+
+    def advice(self, topic: str) -> str | None:
+        """One line on how to free the topic's disks, or on why tiering cannot; None if it does already."""
+        if not self.keeps_all_on_disk:
+            return None
+        if not self.can_be_tiered:
+            reason = "is compacted" if self.is_compacted else "holds the metadata of segments"
+            return f"Topic {topic} {reason}, so it cannot be tiered."
+        cause = "is not tiered"
+        if self.is_copied:
+            cause = "has no local.retention.ms below its retention"
+        elif self[REMOTE_STORAGE_ENABLE]:
+            cause = f"has {_COPY_DISABLE}=true"
+        fact = f"Topic {topic} {cause}, so its records stay on disks"
+        changes = self.changes_to_tier()
+        if self.changed(changes).keeps_all_on_disk:
+            return f"{fact}. It keeps them for an hour or less, so tiering can free little."
+        options = " ".join(f"--set {key}={_text(value)}" for key, value in changes.items())
+        return f"{fact}. To free them, run `aquifer topics alter {shell_arguments(topic, options=options)}`."
+
+    def _local(self, key: str) -> float:
+        value = self[f"local.{key}"]
+        return _bound(self[key] if value == _SAME_AS_TOTAL else value)
+
+
+def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Retention:
+    """From a topic's explicit configs and the answer of `read_topic_defaults`."""
+    return Retention({**defaults, **_parsed(configs)})
+
+
+async def read_topic_defaults(metadata: Metadata, snapshot: pb.ClusterSnapshot) -> dict[str, Any]:
+    """The parsed defaults of topic configs: those that the cluster has agreed on, and otherwise one broker's."""
+    properties: dict[str, str] = {}
+    scopes = [""]
+    if broker := max(snapshot.brokers, key=lambda each: each.alive, default=None):
+        scopes.append(str(broker.broker_id))
+        answer = await metadata.describe_configs(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
+            resource_name=str(broker.broker_id),
+            accepts_omissions=True,
+        )
+        properties.update(answer.topic_defaults.configs)
+    for dynamic in filter(None, map(snapshot.broker_configs.get, scopes)):
+        properties.update(dynamic.configs)
+    valid = {}
+    for name, text in properties.items():
+        # Brokers ignore an invalid dynamic value too.
+        with suppress(InvalidConfigurationError):
+            parse_topic_defaults({name: text})
+            valid[name] = text
+    agreed = {each.key: each.value for each in snapshot.defaults if each.value}
+    return parse_topic_defaults(valid) | _parsed(agreed)
+
+
+def _parsed(configs: Mapping[str, str]) -> dict[str, Any]:
+    values = {}
+    for key, text in configs.items():
+        # Another release may have stored a value that this one refuses.
+        with suppress(InvalidConfigurationError):
+            values[key] = TOPIC_DEFINITIONS[key].parse(text) if key in TOPIC_DEFINITIONS else text
+    return values
+
+
+def _bound(value: int) -> float:
+    return math.inf if value < 0 else value
+
+
+def _text(value: int) -> str:
+    return _ADVISED_TEXT if value == ADVISED_LOCAL_MS else str(value).lower()

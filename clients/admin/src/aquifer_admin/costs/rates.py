@@ -1,0 +1,80 @@
+"""The write rate of a topic, or why its records do not tell one."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from aquifer_admin.costs.extents import PartitionExtents, TopicExtents
+
+RELIABLE_WINDOW_MS: Final = 3_600_000
+_SHORTEST_WINDOW_MS: Final = 60_000
+
+
+class NoEstimate(StrEnum):
+    """Why a topic has no write rate, and so no cost."""
+
+    NOT_REPORTED = "not_reported"
+    TOO_LITTLE_DATA = "too_little_data"
+
+    @property
+    def text(self) -> str:
+        """For people."""
+        if self is NoEstimate.NOT_REPORTED:
+            return "no broker reports its size"
+        return "too little data; a write rate needs an hour of records"
+
+
+class PartitionRate(NamedTuple):
+    """What a partition gains per second, and one copy of what it holds today."""
+
+    bytes_per_s: float
+    retained_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteRate:
+    """A topic's average since its oldest records.
+
+    Attributes:
+        batches_per_s: one per record, unless the broker knows that there are fewer.
+        window_ms: the longest time over which a partition was averaged; None for an empty topic.
+    """
+
+    bytes_per_s: float
+    batches_per_s: float
+    window_ms: int | None
+    partitions: Sequence[PartitionRate]
+
+
+def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
+    """An empty topic has the rate 0. Any other needs a partition whose records reach back far enough."""
+    if topic.disk_bytes is None and not topic.remote_bytes:
+        return NoEstimate.NOT_REPORTED
+    partitions, batches_per_s, longest_ms = [], 0.0, 0
+    for each in topic.partitions:
+        bytes_per_s, growth = 0.0, each.growth
+        # Without a broker's report, a single segment does not show that nothing followed it.
+        if growth and (growth.size_bytes or each.log):
+            age_ms, needed_ms = now_ms - growth.since_ms, _needed_ms(each)
+            if age_ms >= needed_ms:
+                longest_ms = max(longest_ms, age_ms)
+            window_s = max(age_ms, needed_ms) / 1000
+            bytes_per_s = growth.size_bytes / window_s
+            batches = growth.records / max(1, each.log.records_per_batch if each.log else 1)
+            batches_per_s += batches / window_s
+        partitions.append(PartitionRate(bytes_per_s, each.retained_bytes))
+    if not longest_ms and any(each.retained_bytes for each in partitions):
+        return NoEstimate.TOO_LITTLE_DATA
+    return WriteRate(
+        bytes_per_s=sum(each.bytes_per_s for each in partitions),
+        batches_per_s=batches_per_s,
+        window_ms=longest_ms or None,
+        partitions=partitions,
+    )
+
+
+def _needed_ms(partition: PartitionExtents) -> int:
+    """Once retention deletes the records that show the rate, waiting does not lengthen the window."""
+    visible = partition.disk if partition.segments is None and partition.disk else partition
+    return _SHORTEST_WINDOW_MS if visible.start_offset else RELIABLE_WINDOW_MS

@@ -1,0 +1,32 @@
+"""What a topic will store if its write rate lasts. docs/use/cost.md gives the formulas."""
+
+from typing import Final
+
+from aquifer_admin.cluster.retention import Limit
+from aquifer_admin.costs.rates import WriteRate
+
+HORIZON_S: Final = 365 * 86_400
+"""A topic that has not filled its retention by then is priced at the size that it has then."""
+
+
+def projected_bytes(rate: WriteRate, limit: Limit, segment: Limit | None = None) -> float:
+    """One copy of all partitions, once they have filled `limit`. An idle one stays as it is, if the limit allows.
+
+    Args:
+        segment: when segments roll, for a log on disk. It is deleted in whole segments, so on average it holds half
+            of one more. In the bucket, the active segment that is missing makes up for that.
+    """
+    total = 0.0
+    for bytes_per_s, retained_bytes in rate.partitions:
+        if bytes_per_s:
+            kept = _filled(bytes_per_s, limit) + (
+                _filled(bytes_per_s, segment) / 2 if segment else 0
+            )
+            total += min(kept, retained_bytes + bytes_per_s * HORIZON_S)
+        elif limit.age_ms > (rate.window_ms or 0):
+            total += min(retained_bytes, limit.size_bytes)
+    return total
+
+
+def _filled(bytes_per_s: float, limit: Limit) -> float:
+    return min(bytes_per_s * limit.age_ms / 1000, limit.size_bytes)
