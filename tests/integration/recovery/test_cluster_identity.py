@@ -9,6 +9,8 @@ from aquifer.coordinator.v1.batch_coordinator_service_pb2 import SyncLogsRequest
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
 from aquifer.manager.v1.audit_report_service_pb2 import GetAuditReportRequest
 from aquifer.manager.v1.audit_report_service_pb2_grpc import AuditReportServiceStub
+from aquifer.metadata.v1.database_service_pb2 import DescribeDatabaseRequest
+from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2 import DescribeOwnerRequest
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
@@ -76,6 +78,8 @@ async def test_an_empty_database_beside_a_used_store_waits_for_the_operator(clus
     await cluster.stop_all()
     await cluster.lose_database()
     shutil.rmtree(cluster.root / "manager")
+    # A real loss would end the service's connections. Until it compares again, it hands out the old position.
+    await DatabaseServiceStub(cluster.channel).DescribeDatabase(DescribeDatabaseRequest())
 
     with pytest.raises(
         InvalidConfigurationError, match=r"aquifer metadata rebuild.*aquifer store share"
