@@ -1,23 +1,37 @@
-"""Entry point of the `aquifer` command."""
+"""Entry point of the `aquifer` command. It imports only what the chosen command needs."""
+# ruff: noqa: PLC0415
 
+import gc
 import io
 import sys
 
-from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
-from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings
-from aquifer_rpc.telemetry.log_setup import configure_logging
-
-from aquifer_admin import cli
+from aquifer_admin.interrupts import exiting_on_interrupt
 
 
 def main() -> None:
     """Runs the command line and exits."""
-    spare_what_was_loaded()
-    # Unconfigured, the libraries would log to standard output, and without escapes.
-    configure_logging(LogSettings(format=LogFormat.CONSOLE, level=LogLevel.WARNING))
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
+    with exiting_on_interrupt("aquifer"):
+        # Where Hypothesis is installed, kio would load it and write a cache into the working directory.
+        sys.modules.setdefault("hypothesis", None)  # type: ignore[arg-type]
+        gc.disable()  # imports leave next to no garbage
+        from aquifer_admin import catalog, cli
+
+        if needed := catalog.needed_by(sys.argv[1:]):
+            catalog.build_app(needed)
+            _configure_logging()
+        gc.freeze()
+        gc.enable()
+        if isinstance(sys.stdout, io.TextIOWrapper):
+            sys.stdout.reconfigure(errors="backslashreplace")
     sys.exit(cli.main())
+
+
+def _configure_logging() -> None:
+    """Unconfigured, the libraries would log to standard output, and without escapes."""
+    from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings
+    from aquifer_rpc.telemetry.log_setup import configure_logging
+
+    configure_logging(LogSettings(format=LogFormat.CONSOLE, level=LogLevel.WARNING))
 
 
 if __name__ == "__main__":

@@ -2,98 +2,39 @@
 
 import os
 import sys
-from typing import Annotated
 
 import typer
-from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 
-from aquifer_admin import serve_console as console
-from aquifer_admin.commands import (
-    access,
-    brokers,
-    consume,
-    cost,
-    groups,
-    keys,
-    metadata,
-    partitions,
-    produce,
-    rebalance,
-    scrub,
-    segments,
-    status,
-    store,
-    topics,
-    transactions,
-    wal,
-    why,
-)
-from aquifer_admin.output.errors import UsageError
-from aquifer_admin.terminal.render import OutputError, print_error
-
-app = typer.Typer(
-    name="aquifer",
-    help="Manage Aquifer topics, remote segments and partitions, and check service health.",
-    no_args_is_help=True,
-    pretty_exceptions_enable=False,
-    add_completion=True,
-)
-app.add_typer(topics.app, name="topics")
-app.add_typer(segments.app, name="segments")
-app.add_typer(partitions.app, name="partitions")
-app.add_typer(groups.app, name="groups")
-app.add_typer(transactions.app, name="transactions")
-app.add_typer(brokers.app, name="brokers")
-app.add_typer(store.app, name="store")
-app.add_typer(access.app, name="access")
-app.add_typer(keys.app, name="keys")
-app.add_typer(metadata.app, name="metadata")
-status.add_to(app)
-produce.add_to(app)
-consume.add_to(app)
-rebalance.add_to(app)
-console.add_to(app)
-scrub.add_to(app)
-why.add_to(app)
-cost.add_to(app)
-wal.add_to(app)
+from aquifer_admin.catalog import COMMANDS, build_app, needed_by
+from aquifer_admin.interrupts import INTERRUPTED
+from aquifer_admin.output.errors import OutputError, UsageError
+from aquifer_admin.terminal.errors import print_error
 
 
-def _print_version(wanted: bool) -> None:
-    if wanted:
-        print(f"aquifer {__version__}")
-        raise typer.Exit
-
-
-@app.callback()
-def _root(
-    _version: Annotated[
-        bool,
-        typer.Option(
-            "--version", is_eager=True, callback=_print_version, help="Print the version."
-        ),
-    ] = False,
-) -> None:
-    """Manage Aquifer topics, remote segments and partitions, and check service health."""
+def __getattr__(name: str) -> typer.Typer:
+    """`app` is the application with all its commands."""
+    if name == "app":
+        return build_app(tuple(COMMANDS))
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run one command line; report any failure as one line on standard error."""
     try:
-        _check_text(sys.argv[1:] if arguments is None else arguments)
+        given = sys.argv[1:] if arguments is None else arguments
+        _check_text(given)
+        app = build_app(needed_by(given))
         code = app(arguments, prog_name="aquifer", standalone_mode=False)
-    except typer.TyperException as error:
-        return _refuse(error)
-    except UsageError as error:
-        return _refuse(typer.BadParameter(str(error)))
+    except (typer.TyperException, UsageError) as error:
+        return _refuse(typer.BadParameter(str(error)) if isinstance(error, UsageError) else error)
     except typer.Abort:
         return _fail("cancelled; nothing was changed")
     except AquiferError as error:
         return _fail(f"{error.message} ({error.reason.value})")
     except KeyboardInterrupt:
         _fail("interrupted")
-        return 130
+        return INTERRUPTED
     except OutputError as error:
         _discard_output()
         return _fail(str(error))

@@ -1,0 +1,78 @@
+"""The list of commands. Importing them all takes a second, so a command line loads only its own."""
+
+import importlib
+import os
+from collections.abc import Sequence
+from functools import cache
+from typing import Annotated, Final
+
+import typer
+from aquifer_core import __version__
+
+COMMANDS: Final = {
+    "status": "Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error.",
+    "produce": "Write one record for each line of a file or standard input. Text is stored as UTF-8.",
+    "consume": "Print a topic's records, one per line, up to the log end. With --json, each line is an object.",
+    "rebalance": "Spread replicas and leaders over brokers and racks, or change a topic's replication factor.",
+    "console": "Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file.",
+    "scrub": "Audit a topic's offsets, and find missing, extra and corrupt segments and damaged WAL files.",
+    "why": "Explain why segments are still local, when they roll or expire, and whether they can be read.",
+    "cost": "Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless.",
+    "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
+    "topics": "List, describe, create, change and delete topics.",
+    "segments": "List, describe, verify, rewrap and warm remote segments.",
+    "partitions": "Tiering of partitions: offsets, lag, tasks.",
+    "groups": "List and describe groups, and reset their offsets.",
+    "transactions": "End the hanging transactions that `aquifer status` reports.",
+    "brokers": "List brokers with their load, and retire them.",
+    "store": "Check, adopt or share the object store.",
+    "access": "Confirm restored ACLs and SCRAM users.",
+    "keys": "Find and retire encryption keys.",
+    "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
+}
+"""The first paragraph of each one's help. Its module in `commands` has `add_to`, or `app` if it is a group."""
+_ELSEWHERE: Final = {"console": "serve_console"}
+
+
+def needed_by(arguments: Sequence[str]) -> tuple[str, ...]:
+    """The commands to load for a command line."""
+    if "_AQUIFER_COMPLETE" in os.environ:  # a shell passes its words in other variables
+        return tuple(COMMANDS)
+    name = next((each for each in arguments if not each.startswith("-")), "")
+    return (name,) if name in COMMANDS else ()
+
+
+@cache
+def build_app(loaded: tuple[str, ...]) -> typer.Typer:
+    """The application. Commands other than `loaded` only appear in its help and suggestions."""
+    app = typer.Typer(name="aquifer", no_args_is_help=True, pretty_exceptions_enable=False)
+    app.callback()(_root)
+    for name, summary in COMMANDS.items():
+        if name not in loaded:
+            app.add_typer(typer.Typer(), name=name, help=summary)
+            continue
+        module = importlib.import_module(
+            f"aquifer_admin.{_ELSEWHERE.get(name, f'commands.{name}')}"
+        )
+        if hasattr(module, "app"):
+            app.add_typer(module.app, name=name)
+        else:
+            module.add_to(app)
+    return app
+
+
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        print(f"aquifer {__version__}")
+        raise typer.Exit
+
+
+def _root(
+    _version: Annotated[
+        bool,
+        typer.Option(
+            "--version", is_eager=True, callback=_print_version, help="Print the version."
+        ),
+    ] = False,
+) -> None:
+    """Manage Aquifer topics, remote segments and partitions, and check service health."""
