@@ -4,18 +4,17 @@ from aquifer_admin.health.replicas import move_findings, replica_findings
 from aquifer_admin.health.tiering import tiering_findings, wal_findings
 from aquifer_admin.moves.progress import MoveInProgress
 from aquifer_admin.terminal.findings import finding_documents
+from aquifer.manager.v1.remote_log_manager_service_pb2 import PartitionState
+from aquifer_admin.cluster.managed import ManagedPartition
+from aquifer_admin.health.replicas import PartitionCondition, UnhealthyPartition
+from aquifer_admin.wal.pins import Pin
 from aquifer_core.health.findings import errors_first
 
 ROW = {"topic": "t", "partition": 3}
 
 
 def test_errors_come_first_and_every_finding_has_a_remedy_and_its_partitions():
-    troubled = ROW | {
-        "last_error_reason": "X",
-        "last_error": "the store is down",
-        "paused": True,
-        "copy_lag_ms": 7_200_000,
-    }
+    troubled = ManagedPartition(PartitionState(topic_id_partition=ROW, tasks=[{"last_error_reason": "X", "last_error": "the store is down"}], paused=True, copy_lag_ms=7_200_000), "m:1")
     move = MoveInProgress(
         **ROW,
         original_replicas=[1],
@@ -24,7 +23,7 @@ def test_errors_come_first_and_every_finding_has_a_remedy_and_its_partitions():
         remaining_bytes=None,
         blocked_by="broker 2 is down",
     )
-    offline = ROW | {"state": "offline", "waiting_for": [2]}
+    offline = UnhealthyPartition(**ROW, state=PartitionCondition.OFFLINE, waiting_for=[2])
 
     found = errors_first(
         [*tiering_findings([troubled]), *move_findings([move]), *replica_findings([offline])]
@@ -42,11 +41,9 @@ def test_errors_come_first_and_every_finding_has_a_remedy_and_its_partitions():
 
 def test_wal_files_need_attention_only_when_overdue_or_stuck():
     def count(reason, age_ms):
-        return len(
-            list(
-                wal_findings(
-                    [ROW | {"reason": reason, "oldest_age_ms": age_ms, "waiting_for": "a leader"}]
-                )
+        pin = Pin(**ROW, topic_id="id", diskless_mode="leader", reason=reason, oldest_age_ms=age_ms, waiting_for="a leader", files=1)
+        return len(list(wal_findings([pin])))
+
             )
         )
 

@@ -12,6 +12,7 @@ from aquifer_standalone.ports import hold_port
 from aquifer_standalone.trace_collector import TraceCollector
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import SHOWN_MARKUP, TRACE_ID, add_trace, fill, running_console
+from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 from fixtures.stack.spans import records, send, span
 from fixtures.storage.linked_storage import linked_services
 
@@ -71,6 +72,28 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
             "aquifer brokers drain 2 --apply",
             "are under-replicated. Start broker 2",
         )
+
+
+@pytest.mark.parametrize("has_topic", [False, True])
+async def test_a_cluster_keeps_its_kind_when_its_last_stateless_broker_stops(
+    tmp_path, metadata_dsn, has_topic
+):
+    async with ClusterWithCoordinator(tmp_path, metadata_dsn) as cluster:
+        await cluster.start_coordinator()
+        await cluster.start_stateless()
+        if has_topic:
+            await cluster.json("aquifer topics create t --diskless-mode coordinator")
+        endpoints = {role: cluster.address(role) for role in ROLES}
+        await cluster.stop(0, "manager")
+
+        async with running_console(endpoints) as visitor:
+            down = f"The manager service at {endpoints['manager']} is down"
+            page = await visitor.until(
+                "/", "No broker is running", "no_broker", "WAL backlog", down
+            )
+
+        assert ("Start a broker; any new one will do" in page.text) == has_topic
+        assert "No broker node has registered" not in page.text
 
 
 async def test_apache_kafka_needs_no_manager_and_may_use_a_name_twice(

@@ -1,9 +1,9 @@
 """The overview shows the findings of `aquifer status`, and an outage only once."""
 
+from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.reader import Health
 from aquifer_admin.services.connection import Role
 from aquifer_admin.web.attention import findings
-from aquifer_admin.web.queries import Service
 from aquifer_core.health.findings import FindingCode
 
 FAILED = FindingCode.CHECK_FAILED.found("manager", "partitions: unreachable", "")
@@ -13,14 +13,16 @@ HEALTH = Health(services=[], findings=[FAILED, CLOCK])
 
 def test_an_outage_replaces_the_checks_that_it_fails():
     outage, clock = findings(
-        [Service(role=Role.MANAGER, address="m:1", problem="unreachable")], HEALTH
+        [ServiceState(role=Role.MANAGER, address="m:1", state=State.UNREACHABLE)], HEALTH
     )
 
     assert (outage.code, outage.subject, clock) == ("service_down", "manager at m:1", CLOCK)
 
 
 def test_a_failed_check_stays_unless_its_service_is_unused():
-    assert findings([Service(role=Role.MANAGER, address="m:1", problem=None)], HEALTH) == [
+    assert findings(
+        [ServiceState(role=Role.MANAGER, address="m:1", state=State.SERVING)], HEALTH
+    ) == [
         FAILED,
         CLOCK,
     ]

@@ -2,7 +2,7 @@
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage
 from aquifer_admin.costs.extents import Extent, PartitionExtents
-from aquifer_admin.kafka.positions import Position
+from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.web.bars import bar_of
 
 UNKNOWN = PartitionExtents(**dict.fromkeys(PartitionExtents._fields))
@@ -11,7 +11,7 @@ UNKNOWN = PartitionExtents(**dict.fromkeys(PartitionExtents._fields))
 def bar(start, end, *offsets, **fields):
     partition = UNKNOWN._replace(start_offset=start, end_offset=end, **fields)
     return bar_of(
-        partition, [Position(group="g", topic="t", partition=0, offset=n) for n in offsets]
+        partition, [GroupOffset(group="g", topic="t", partition=0, offset=n) for n in offsets]
     )
 
 

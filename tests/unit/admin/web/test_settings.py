@@ -1,7 +1,7 @@
 """The console's options, and the Host check that follows from them."""
 
 import pytest
-import typer
+from aquifer_admin.output.errors import UsageError
 from aquifer_admin.web.guards import is_allowed_host
 from aquifer_admin.web.settings import (
     DEFAULT_LISTEN,
@@ -37,18 +37,18 @@ def test_the_host_check(listen, header, is_allowed):
 
 @pytest.mark.parametrize("text", ["", "7900", ":7900", "host", "host:65536", "::1:7900", "a b:1"])
 def test_an_invalid_address_is_refused(text):
-    with pytest.raises(typer.BadParameter, match="--listen takes HOST:PORT"):
+    with pytest.raises(UsageError, match="--listen takes HOST:PORT"):
         parse_address("--listen", text)
 
 
 @pytest.mark.parametrize("text", ["*", "*.example.com", "https://example.com"])
 def test_an_allowed_host_is_a_whole_name(text):
-    with pytest.raises(typer.BadParameter, match="--allow-host"):
+    with pytest.raises(UsageError, match="--allow-host"):
         parse_hosts([text])
 
 
 @pytest.mark.parametrize("text", ["javascript:alert(1)", "jaeger:16686", "http://a:secret@jaeger/"])
 def test_a_trace_viewer_is_an_http_url_without_credentials(text):
-    with pytest.raises(typer.BadParameter, match="--trace-viewer") as raised:
+    with pytest.raises(UsageError, match="--trace-viewer") as raised:
         parse_viewer(text)
     assert "secret" not in raised.value.message

@@ -31,6 +31,11 @@ async def read_snapshot(peer: Any) -> cluster_pb2.ClusterSnapshot:
     return await Metadata.snapshot(peer)
 
 
+def has_broker_nodes(snapshot: cluster_pb2.ClusterSnapshot) -> bool:
+    """Whether one has ever registered. The list of brokers does not say: a stateless one leaves it when it stops."""
+    return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)
+
+
 def is_expiration_paused(topic: cluster_pb2.Topic) -> bool:
     """Whether the topic's expiration awaits confirmation after a recovery."""
     return topic.configs.get(EXPIRATION_PAUSED, "").strip().lower() == "true"

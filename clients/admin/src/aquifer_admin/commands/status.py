@@ -8,6 +8,7 @@ from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 
+from aquifer_admin.health.processes import ServiceState
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
@@ -56,6 +57,7 @@ _DOWN = _ONLY_DOWN | {FindingCode.COORDINATOR_DOWN}
 _IN_OTHER_FIELDS = _ONLY_DOWN | {
     FindingCode.EXPIRATION_PAUSED,
     FindingCode.MOVE_BLOCKED,
+    FindingCode.NO_BROKER,
     FindingCode.PARTITION_UNDER_REPLICATED,
     FindingCode.TIERING_FAILING,
     FindingCode.TIERING_OVERDUE,
@@ -102,12 +104,12 @@ async def status(session: Session) -> Report:
         "warnings": [each.text for each in texts if not each.is_error],
         "findings": finding_documents(health.findings),
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
-        "services": health.services,
-        "brokers": health.brokers,
-        "coordinators": list(health.journal.coordinators),
-        "shards": list(health.journal.shards),
-        "partitions": health.partitions,
-        "unhealthy_partitions": list(health.unhealthy),
+        "services": list(map(_service_document, health.services)),
+        "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
+        "coordinators": list(map(asdict, health.journal.coordinators)),
+        "shards": list(map(asdict, health.journal.shards)),
+        "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
+        "unhealthy_partitions": list(map(asdict, health.unhealthy)),
         "moves": list(map(asdict, health.moves)),
     }
     verdict = (
@@ -115,21 +117,47 @@ async def status(session: Session) -> Report:
         if document["ok"]
         else f"Down: {', '.join(document['down']) or 'see the errors'}."
     )
-    body = stacked(*_tables(health), *finding_lines(health.findings), verdict)
+    body = stacked(*_tables(health, document), *finding_lines(health.findings), verdict)
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 
 
-def _tables(health: Health) -> Iterator[RenderableType]:
-    yield table("Services", _SERVICE, health.services)
+def _service_document(service: ServiceState) -> Document:
+    row: Document = {
+        "service": service.role,
+        "address": service.address,
+        "state": service.state,
+        "error": service.error,
+    }
+    if (store := service.capabilities) is None:
+        return row | {"version": None, "capabilities": None}
+    return row | {
+        "version": store.version,
+        "capabilities": {
+            "backend": store.backend,
+            **({"read_only": True} if store.read_only else {}),
+            "compression": store.compression,
+            "encryption": store.encryption,
+            "chunk_size_bytes": store.chunk_size_bytes,
+            "max_segment_bytes": store.max_segment_bytes,
+            "max_message_data_bytes": store.max_message_data_bytes,
+        },
+        "location": store.location or None,
+    }
+
+
+def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
+    yield table("Services", _SERVICE, document["services"])
     if health.brokers is not None:
-        yield table("Brokers", _BROKER, health.brokers)
+        yield table("Brokers", _BROKER, document["brokers"])
     if health.journal.shards:
-        yield table("Coordinators", _COORDINATOR, health.journal.coordinators)
-        yield table("Journal", _SHARD, health.journal.shards)
+        yield table("Coordinators", _COORDINATOR, document["coordinators"])
+        yield table("Journal", _SHARD, document["shards"])
     if health.partitions is not None:
-        yield details("Partitions", _PARTITIONS, health.partitions)
+        yield details("Partitions", _PARTITIONS, document["partitions"])
     if health.unhealthy:
-        yield table("Unhealthy partitions", _UNHEALTHY, health.unhealthy[:_MAX_ROWS])
+        yield table(
+            "Unhealthy partitions", _UNHEALTHY, document["unhealthy_partitions"][:_MAX_ROWS]
+        )
     if len(health.unhealthy) > _MAX_ROWS:
         yield f"{len(health.unhealthy) - _MAX_ROWS} more are listed in the JSON output."
     throttle = f", {as_throttle(health.throttle)}" if health.throttle else ""

@@ -4,10 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aquifer.manager.v1.audit_report_service_pb2 import GetAuditReportRequest
-from aquifer.manager.v1.audit_report_service_pb2_grpc import AuditReportServiceStub
-from aquifer.metadata.v1.audit_service_pb2 import ListStoredOffsetsRequest
-from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.audit import audit_offsets, ranges_text
@@ -16,9 +12,9 @@ from aquifer_rpc.audit_evidence import evidence_from_pb, gaps_by_partition
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
 
-from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.services.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.services.metadata import Metadata
 
 _LISTING_S: Final = 300.0
 
@@ -35,11 +31,8 @@ class Audit:
 
 async def read_audit(session: Session, topic: str = "") -> Audit:
     """Asks a manager. A failure is a finding."""
-    peer = session.peer(Role.MANAGER)
     try:
-        report = await peer.ask(
-            AuditReportServiceStub(peer.channel).GetAuditReport, GetAuditReportRequest(topic=topic)
-        )
+        report = await session.manager.get_audit_report(topic=topic)
     except AquiferError as error:
         if is_unsupported(error):
             remedy = "upgrade the manager, and let it use the metadata and storage services"
@@ -59,19 +52,11 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
     )
 
 
-async def audit_database(peer: Peer, topic: str = "") -> list[Finding]:
+async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
     """Errors for coordinated partitions. For the others it warns, because their brokers may have the records."""
-    gaps, found = gaps_by_partition(await read_snapshot(peer)), list[Finding]()
-    method, request = (
-        AuditServiceStub(peer.channel).ListStoredOffsets,
-        ListStoredOffsetsRequest(topic=topic),
-    )
+    gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
     try:
-        stored = [
-            each
-            async for page in peer.read(method, request, timeout_s=_LISTING_S)
-            for each in page.partitions
-        ]
+        pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
     except AquiferError as error:
         if not is_unsupported(error):
             raise
@@ -80,7 +65,7 @@ async def audit_database(peer: Peer, topic: str = "") -> list[Finding]:
                 "metadata", "audit: offsets are not checked", "upgrade the metadata service"
             )
         ]
-    for each in stored:
+    for each in (stored for page in pages for stored in page.partitions):
         where = tip_from_pb(each.topic_id_partition)
         result = audit_offsets(
             evidence_from_pb(each, None, gaps.get((str(where.topic_id), where.partition), ()))

@@ -1,7 +1,6 @@
 """Finds wrong clocks, for `aquifer status`."""
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.runtime.checked_clock import CLOCK_TOLERANCE_MS
@@ -9,14 +8,15 @@ from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.services.connection import Peer, Role, Session, is_unsupported
+from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.services.metadata import Metadata
 
 _REMEDY = "synchronize the clocks"
 
 
 async def clock_findings(session: Session, serving: set[str]) -> list[Finding]:
     """One for each process whose clock is off. `serving` has the addresses worth asking."""
-    replicas = [each for each in session.replicas(Role.METADATA) if each.address in serving]
+    replicas = [each for each in session.metadata_replicas if each.address in serving]
     lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
     return list(dict.fromkeys(lines))
 
@@ -32,10 +32,9 @@ def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[Find
     return lines + [_line(each.process, each.skew_ms, reference) for each in clocks.skews]
 
 
-async def _errors(metadata: Peer) -> list[Finding]:
-    stub = ClusterMetadataServiceStub(metadata.channel)
+async def _errors(metadata: Metadata) -> list[Finding]:
     try:
-        clocks = await metadata.ask(stub.DescribeClocks, pb.DescribeClocksRequest())
+        clocks = await metadata.describe_clocks()
     except AquiferError as error:
         return [] if is_unsupported(error) else [failed_check("clock", Role.METADATA, error)]
     return describe_skews(clocks, metadata.address)

@@ -1,15 +1,10 @@
 """The coordinators and their shards, for `aquifer status`."""
 
 from collections.abc import Iterator, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Literal
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
-from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer.storage.v1 import journal_mirror_service_pb2 as mirror_pb2
-from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceStub
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
@@ -17,8 +12,7 @@ from aquifer_core.journal.store import ShardInfo, Shards
 from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.health.processes import failed_check, probe
-from aquifer_admin.output.documents import Document
+from aquifer_admin.health.processes import State, failed_check, probe
 from aquifer_admin.services.connection import Role, Session
 from aquifer_admin.wal.journal import read_shards
 
@@ -26,12 +20,36 @@ _STALLED_MS: Final = 300_000
 _REBUILD: Final = "see `aquifer metadata rebuild`"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CoordinatorState:
+    """One coordinator process."""
+
+    address: str
+    role: Literal["owner", "standby"]
+    state: State
+    error: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShardState:
+    """One shard of the journal. `mirrored_sequence` is None if the bucket cannot be read."""
+
+    shard: int
+    owner: str | None
+    problem: str | None
+    term: int
+    head_sequence: int
+    mirrored_sequence: int | None
+    checkpoint_sequence: int
+    floor_lag_ms: int | None
+
+
 @dataclass(slots=True, kw_only=True)
 class CoordinatorStatus:
     """Without coordinated topics it has no shards and no findings."""
 
-    coordinators: Sequence[Document] = ()
-    shards: Sequence[Document] = ()
+    coordinators: Sequence[CoordinatorState] = ()
+    shards: Sequence[ShardState] = ()
     findings: list[Finding] = field(default_factory=list)
 
 
@@ -49,9 +67,7 @@ async def coordinator_status(
 
 
 async def _check(session: Session, found: CoordinatorStatus) -> None:
-    metadata = session.peer(Role.METADATA)
-    stub = WalMetadataServiceStub(metadata.channel)
-    described = await metadata.ask(stub.DescribeCoordinators, pb.DescribeCoordinatorsRequest())
+    described = await session.metadata.describe_coordinators()
     if names := described.topics_without_log:
         cause = f"journal: the database has no log for partitions of {', '.join(names)}"
         found.findings.append(FindingCode.JOURNAL_DAMAGED.found("journal", cause, _REBUILD))
@@ -68,38 +84,43 @@ async def _check(session: Session, found: CoordinatorStatus) -> None:
     addresses = sorted(owners.union(described.addresses))
     states = await in_parallel(probe(session.broker(address)) for address in addresses)
     found.coordinators = [
-        {"address": address, "role": "owner" if address in owners else "standby", **state}
-        for address, state in zip(addresses, states, strict=True)
+        CoordinatorState(
+            address=address,
+            role="owner" if address in owners else "standby",
+            state=state,
+            error=error,
+        )
+        for address, (state, error) in zip(addresses, states, strict=True)
     ]
     for row in found.coordinators:
-        found.findings += _of_coordinator(row, described.impediments.get(row["address"], ""))
-    is_any_serving = any(row["state"] == "serving" for row in found.coordinators)
-    for info, row in zip(shards.shards, found.shards, strict=True):
-        found.findings += _of_shard(shards, info, row, is_any_serving=is_any_serving)
+        found.findings += _of_coordinator(row, described.impediments.get(row.address, ""))
+    is_any_serving = any(row.state is State.SERVING for row in found.coordinators)
+    for info, shard in zip(shards.shards, found.shards, strict=True):
+        found.findings += _of_shard(shards, info, shard, is_any_serving=is_any_serving)
 
 
-def _of_coordinator(row: Document, impediment: str) -> Iterator[Finding]:
-    name = f"coordinator at {row['address']}"
-    if row["state"] != "serving" and row["role"] == "owner":
+def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]:
+    name = f"coordinator at {row.address}"
+    if row.state is not State.SERVING and row.role == "owner":
         remedy = "coordinated topics take no records until it is back or a standby takes over. Start it, or check its log"
-        yield FindingCode.COORDINATOR_DOWN.found(name, f"the {name} is {row['state']}", remedy)
-    elif row["state"] != "serving":
+        yield FindingCode.COORDINATOR_DOWN.found(name, f"the {name} is {row.state}", remedy)
+    elif row.state is not State.SERVING:
         yield FindingCode.COORDINATOR_IMPAIRED.found(
-            name, f"the standby {name} is {row['state']}", "start it, or check its log"
+            name, f"the standby {name} is {row.state}", "start it, or check its log"
         )
     elif impediment:
         remedy = "it leaves the lease to any other; check AQUIFER_COORDINATOR_STORAGE__ENDPOINTS and its log"
         yield FindingCode.COORDINATOR_IMPAIRED.found(
-            name, f"the {row['role']} {name} is impaired: {impediment}", remedy
+            name, f"the {row.role} {name} is impaired: {impediment}", remedy
         )
 
 
 def _of_shard(
-    shards: Shards, info: ShardInfo, row: Document, *, is_any_serving: bool
+    shards: Shards, info: ShardInfo, row: ShardState, *, is_any_serving: bool
 ) -> Iterator[Finding]:
     name = f"shard {info.shard}"
     # A new shard is claimed within a second.
-    if not row["owner"] and (info.term or not is_any_serving):
+    if not row.owner and (info.term or not is_any_serving):
         cause = f"journal: no coordinator owns {name}, so coordinated topics accept no records"
         yield FindingCode.COORDINATOR_DOWN.found(
             f"{name} without coordinator", cause, "start one, or see its log"
@@ -108,40 +129,37 @@ def _of_shard(
         yield FindingCode.SHARD_NOT_SERVED.found(
             name, f"coordinator at {info.address}: {info.problem}", ""
         )
-    if (row["mirrored_sequence"] or 0) > row["head_sequence"]:
-        cause = f"journal: {name} ends at round {row['head_sequence']}, but the bucket has round {row['mirrored_sequence']}"
+    if (row.mirrored_sequence or 0) > row.head_sequence:
+        cause = f"journal: {name} ends at round {row.head_sequence}, but the bucket has round {row.mirrored_sequence}"
         yield FindingCode.DATABASE_OUTDATED.found(
             name, cause, f"the database is out of date, {_REBUILD}"
         )
     # The floor moves in steps of an epoch, which can be long.
-    elif row["owner"] and (row["floor_lag_ms"] or 0) > max(
+    elif row.owner and (row.floor_lag_ms or 0) > max(
         _STALLED_MS, shards.wal_epoch - shards.wal_floor
     ):
-        cause = f"the checkpoint of {name} is {as_duration(row['floor_lag_ms'])} behind, so its WAL files accumulate"
+        cause = f"the checkpoint of {name} is {as_duration(row.floor_lag_ms)} behind, so its WAL files accumulate"
         yield FindingCode.CHECKPOINT_BEHIND.found(name, cause, "see its coordinator's log")
 
 
-def _shard(shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None) -> Document:
-    return {
-        "shard": info.shard,
+def _shard(shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None) -> ShardState:
+    return ShardState(
+        shard=info.shard,
         # A rebuild holds the lease without an address.
-        "owner": info.address if info.owner and info.address else None,
-        "problem": info.problem or None,
-        "term": info.term,
-        "head_sequence": info.head.sequence,
-        "mirrored_sequence": None if mirrored is None else mirrored.get(info.shard, 0),
-        "checkpoint_sequence": info.checkpoint_sequence,
-        "floor_lag_ms": max(0, shards.wal_floor - info.floor) if info.floor >= 0 else None,
-    }
+        owner=info.address if info.owner and info.address else None,
+        problem=info.problem or None,
+        term=info.term,
+        head_sequence=info.head.sequence,
+        mirrored_sequence=None if mirrored is None else mirrored.get(info.shard, 0),
+        checkpoint_sequence=info.checkpoint_sequence,
+        floor_lag_ms=max(0, shards.wal_floor - info.floor) if info.floor >= 0 else None,
+    )
 
 
 async def _mirrored_sequences(session: Session, cluster_id: str) -> dict[int, int]:
     """The last mirrored round of each shard."""
-    peer = session.peer(Role.STORAGE)
-    stub = JournalMirrorServiceStub(peer.channel)
-    request = mirror_pb2.ListMirrorObjectsRequest(cluster_id=cluster_id)
     last: dict[int, int] = {}
-    async with aclosing(peer.read(stub.ListMirrorObjects, request)) as pages:
+    async with session.storage.list_mirror_objects.open(cluster_id=cluster_id) as pages:
         async for page in pages:
             for name in page.names:
                 last[name.shard] = max(last.get(name.shard, 0), name.last_sequence)

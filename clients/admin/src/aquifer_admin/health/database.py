@@ -5,17 +5,16 @@ from functools import partial
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import database_service_pb2 as pb
-from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused
 from aquifer_admin.output.values import counted
-from aquifer_admin.recovery.cluster_restore import describe_recovery
-from aquifer_admin.recovery.expiration import is_paused
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 
 
 async def database_findings(
@@ -26,8 +25,8 @@ async def database_findings(
     Raises:
         AquiferError: None responds.
     """
-    recovery = await describe_recovery(session.peer(Role.METADATA))
-    described = await in_parallel(map(_describe, session.replicas(Role.METADATA)))
+    recovery = await session.metadata.recovery_state()
+    described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
     found = [outdated(f"database: {each.error}", "") for each in described if each.error]
     if recovery is not None and recovery.outdated and not found:  # an older metadata service
@@ -50,7 +49,7 @@ async def database_findings(
 
 
 def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
-    if count := sum(map(is_paused, snapshot.topics)):
+    if count := sum(map(is_expiration_paused, snapshot.topics)):
         yield FindingCode.EXPIRATION_PAUSED.found(
             "topics",
             f"retention of {counted(count, 'topic')} is paused after a recovery",
@@ -60,15 +59,12 @@ def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
         yield FindingCode.TOPIC_OBSOLETE.found(
             name,
             f"an earlier release created the topic {name}. It is always empty, so tools that read it see nothing and get no error.",
-            f"Run `aquifer topics delete {name}`.",
+            f"Run `aquifer topics delete {shell_arguments(name)}`.",
         )
 
 
-async def _describe(peer: Peer) -> pb.DescribeDatabaseResponse:
-    method = DatabaseServiceStub(peer.channel).DescribeDatabase
+async def _describe(peer: Metadata) -> pb.DescribeDatabaseResponse:
     try:
-        return await peer.ask(method, pb.DescribeDatabaseRequest())
-    except AquiferError:
-        return (
-            pb.DescribeDatabaseResponse()
-        )  # an older service, or an outage that has its own finding
+        return await peer.describe_database()
+    except AquiferError:  # an older service, or an outage that has its own finding
+        return pb.DescribeDatabaseResponse()

@@ -3,20 +3,18 @@
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final, NamedTuple
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
-from aquifer_rpc.client.calls import call_unary
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Peer, Role, Session, cause
+from aquifer_admin.services.storage import Storage
 
 # A broker's overall status is NOT_SERVING while it catches up, although it is not down.
 _LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"
@@ -31,73 +29,89 @@ _DEPENDENCY: Final[Mapping[str, str]] = {
 }
 
 
-async def service_row(session: Session, peer: Peer) -> Document:
+class State(StrEnum):
+    """The state of a gRPC server."""
+
+    SERVING = "serving"
+    NOT_SERVING = "not serving"
+    UNREACHABLE = "unreachable"
+
+
+class Probe(NamedTuple):
+    """The result of a health check."""
+
+    state: State
+    error: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceState:
+    """One replica of a service. A storage service that serves has an `error` if it refuses its store."""
+
+    role: Role
+    address: str
+    state: State
+    error: str | None = None
+    capabilities: storage_pb2.GetCapabilitiesResponse | None = None
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether its health check passed."""
+        return self.state is State.SERVING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerState:
+    """A broker, and whether it can be reached from here."""
+
+    broker_id: int
+    alive: bool
+    stateless: bool
+    rack: str | None
+    kafka_address: str | None
+    kafka_reachable: bool
+    log_service_address: str | None
+    log_service_state: State | None
+    error: str | None
+
+
+async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) -> Probe:
+    """Checks a gRPC server, or one of its services."""
+    try:
+        is_serving = await peer.is_serving(service, deadline_s)
+    except AquiferError as error:
+        return Probe(State.UNREACHABLE, cause(error))
+    return Probe(State.SERVING if is_serving else State.NOT_SERVING)
+
+
+async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
+    """A replica of a service, from its health check alone."""
+    state, error = await probe(peer, deadline_s=deadline_s)
+    return ServiceState(role=Role(peer.name), address=peer.address, state=state, error=error)
+
+
+async def service_row(session: Session, peer: Peer) -> ServiceState:
     """A replica of a service, with a storage service's capabilities."""
-    row: Document = {
-        "service": peer.name,
-        "address": peer.address,
-        **await probe(peer),
-        "version": None,
-        "capabilities": None,
-    }
-    if peer.role is Role.STORAGE and row["state"] != "unreachable":
-        row.update(await _capabilities(session, peer))
-    return row
-
-
-async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) -> Document:
-    """State of a gRPC server, or of one of its services: `serving`, `not serving` or `unreachable`."""
-    stub: Any = health_pb2_grpc.HealthStub(peer.channel)
+    found = await probe_service(peer)
+    if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
+        return found
     try:
-        request = health_pb2.HealthCheckRequest(service=service)
-        answer = await call_unary(
-            stub.Check, request, deadline_s=deadline_s or peer.timeout_s, retry=False
-        )
+        response = await peer.get_capabilities()
     except AquiferError as error:
-        return {"state": "unreachable", "error": cause(error)}
-    serving = answer.status == health_pb2.HealthCheckResponse.SERVING
-    return {"state": "serving" if serving else "not serving", "error": None}
-
-
-async def _capabilities(session: Session, peer: Peer) -> Document:
-    stub = RemoteStorageServiceStub(peer.channel)
-    try:
-        response = await peer.ask(stub.GetCapabilities, storage_pb2.GetCapabilitiesRequest())
-    except AquiferError as error:
-        return {"error": error.message}
+        return replace(found, error=error.message)
     mismatch = (
         response.store_mismatch if response.verifies_store else await _sample_store(session, peer)
     )
-    return {
-        "version": response.version,
-        "location": response.location or None,
-        "error": mismatch or None,
-        "capabilities": {
-            "backend": response.backend,
-            **({"read_only": True} if response.read_only else {}),
-            "compression": response.compression,
-            "encryption": response.encryption,
-            "chunk_size_bytes": response.chunk_size_bytes,
-            "max_segment_bytes": response.max_segment_bytes,
-            "max_message_data_bytes": response.max_message_data_bytes,
-        },
-    }
+    return replace(found, error=mismatch or None, capabilities=response)
 
 
-async def _sample_store(session: Session, storage: Peer) -> str | None:
+async def _sample_store(session: Session, storage: Storage) -> str | None:
     """An error text if a storage service that does not verify its store has none of the newest segments."""
-    metadata = session.peer(Role.METADATA)
-    stub = RemoteStorageServiceStub(storage.channel)
     try:
-        sample = await metadata.ask(
-            RemoteStoreServiceStub(metadata.channel).SampleSegments,
-            store_pb2.SampleSegmentsRequest(),
-        )
+        sample = await session.metadata.sample_segments()
         for segment in sample.segments:
             with suppress(RemoteResourceNotFoundError):
-                await storage.ask(
-                    stub.DescribeSegment, storage_pb2.DescribeSegmentRequest(metadata=segment)
-                )
+                await storage.describe_segment(metadata=segment)
                 return None
     except AquiferError:
         return None  # the health checks report outages
@@ -106,22 +120,23 @@ async def _sample_store(session: Session, storage: Peer) -> str | None:
     return "the store has none of the newest segments in metadata; check its bucket and key prefix"
 
 
-async def broker_row(session: Session, broker: cluster_pb2.Broker) -> Document:
-    """A broker, and whether it can be reached from here."""
+async def broker_row(session: Session, broker: cluster_pb2.Broker) -> BrokerState:
+    """Connects to a broker's listeners and checks its log service."""
     address, error = await kafka_address(broker, session.options.timeout_s)
-    log_service: Document = {"state": None, "error": None}
+    state, log_error = None, None
     if broker.broker_log_address:
-        log_service = await probe(session.broker(broker.broker_log_address), _LOG_SERVICE)
-    return {
-        "broker_id": broker.broker_id,
-        "alive": broker.alive,
-        "rack": broker.rack or None,
-        "kafka_address": address,
-        "kafka_reachable": address is not None and error is None,
-        "log_service_address": broker.broker_log_address or None,
-        "log_service_state": log_service["state"],
-        "error": error or log_service["error"],
-    }
+        state, log_error = await probe(session.broker(broker.broker_log_address), _LOG_SERVICE)
+    return BrokerState(
+        broker_id=broker.broker_id,
+        alive=broker.alive,
+        stateless=STATELESS_FEATURE in broker.features,
+        rack=broker.rack or None,
+        kafka_address=address,
+        kafka_reachable=address is not None and error is None,
+        log_service_address=broker.broker_log_address or None,
+        log_service_state=state,
+        error=error or log_error,
+    )
 
 
 async def kafka_address(
@@ -155,40 +170,42 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
         return None
 
 
-def service_findings(rows: Sequence[Document]) -> Iterator[Finding]:
-    """Takes each replica's `service`, `address`, `state` and `error`."""
-    serving = {each["service"] for each in rows if each["state"] == "serving"}
+def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
+    """One for each replica that is down or refuses its store."""
+    serving = {each.role for each in rows if each.is_serving}
     for each in rows:
-        role, address = each["service"], each["address"]
+        role, address = each.role, each.address
         subject, name = f"{role} at {address}", f"the {role} service at {address}"
-        if each["state"] != "serving":
+        if not each.is_serving:
             effect = "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
             yield FindingCode.SERVICE_DOWN.found(
                 subject,
-                f"{name} is down: {each['error'] or each['state']}",
-                f"{effect}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{Role(role).option}`",
+                f"{name} is down: {each.error or each.state}",
+                f"{effect}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{role.option}`",
             )
-        elif each["error"]:
+        elif each.error:
             yield FindingCode.STORE_REFUSED.found(
-                subject, f"{name} reports an error: {each['error']}", ""
+                subject, f"{name} reports an error: {each.error}", ""
             )
 
 
-def broker_findings(rows: Sequence[Document]) -> Iterator[Finding]:
-    """Takes those of `broker_row`."""
+def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
+    """One for each broker that is down or does not answer."""
     for each in rows:
-        number = each["broker_id"]
+        number = each.broker_id
         name = f"broker {number}"
-        if not each["alive"]:
+        if not each.alive:
             remedy = (
                 f"start it. If it is gone for good, run `aquifer brokers drain {number} --apply`"
                 f" and then `aquifer brokers remove {number}`"
             )
+            if each.stateless:
+                remedy = "start any broker in its place; a stateless broker's id never returns"
             yield FindingCode.BROKER_DOWN.found(name, f"{name} is down", remedy)
-        elif not each["kafka_reachable"] or each["log_service_state"] not in (None, "serving"):
+        elif not each.kafka_reachable or each.log_service_state not in (None, State.SERVING):
             yield FindingCode.BROKER_DOWN.found(
                 name,
-                f"{name} does not answer: {each['error'] or 'not serving'}",
+                f"{name} does not answer: {each.error or 'not serving'}",
                 "check its log, and that its advertised addresses can be reached from here",
             )
 

@@ -4,24 +4,24 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.output.documents import Document
+from aquifer_admin.health.processes import BrokerState, State
 from aquifer_admin.services.connection import Session, is_unsupported
 
 _MAX_LINES: Final = 20
 _CAP: Final = "diskless.wal.max.puts.per.second"
 
 
-async def producer_findings(session: Session, brokers: Sequence[Document]) -> list[Finding]:
-    """One for each producer and broker. `brokers` are rows of the status."""
-    serving = [each for each in brokers if each["log_service_state"] == "serving"]
+async def producer_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
+    """One for each producer and broker."""
     found = await in_parallel(
-        _warnings(session, each["broker_id"], each["log_service_address"]) for each in serving
+        _warnings(session, each.broker_id, each.log_service_address)
+        for each in brokers
+        if each.log_service_address and each.log_service_state is State.SERVING
     )
     lines = [line for lines in found for line in lines]
     if (more := len(lines) - _MAX_LINES) > 0:
@@ -60,10 +60,8 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
 
 
 async def _warnings(session: Session, broker_id: int, address: str) -> list[Finding]:
-    broker = session.broker(address)
-    stub = BrokerLogServiceStub(broker.channel)
     try:
-        response = await broker.ask(stub.ListProducersBehind, pb.ListProducersBehindRequest())
+        response = await session.broker(address).list_producers_behind()
     except AquiferError as error:
         cause = f"cannot list the producers that are behind: {error.message}"
         return (

@@ -7,17 +7,19 @@ from itertools import chain
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.errors import AquiferError
-from aquifer_core.health.findings import Finding, errors_first
+from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
 
-from aquifer_admin.cluster.lookup import in_parallel, read_snapshot
+from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expiration_paused
 from aquifer_admin.cluster.managed import read_briefly
 from aquifer_admin.health.audit import Audit, read_audit
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
 from aquifer_admin.health.database import database_findings
 from aquifer_admin.health.processes import (
+    BrokerState,
+    ServiceState,
     broker_findings,
     broker_row,
     failed_check,
@@ -26,28 +28,44 @@ from aquifer_admin.health.processes import (
 )
 from aquifer_admin.health.producers import producer_findings
 from aquifer_admin.health.replicas import (
+    UnhealthyPartition,
     count_leaderless,
     is_under_replicated,
     move_findings,
     replica_findings,
     unhealthy_partitions,
 )
-from aquifer_admin.health.tiering import read_wal_findings, tiering_findings, tiering_totals
+from aquifer_admin.health.tiering import (
+    TieringTotals,
+    read_wal_findings,
+    tiering_findings,
+    tiering_totals,
+)
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
-from aquifer_admin.output.documents import Document
-from aquifer_admin.recovery.expiration import is_paused
 from aquifer_admin.services.connection import Role, Session
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionTotals:
+    """Counts over the topics of the broker nodes."""
+
+    topics: int
+    expiration_paused_topics: int
+    partitions: int
+    leaderless_partitions: int
+    under_replicated_partitions: int
 
 
 @dataclass(slots=True, kw_only=True)
 class Health:
     """What was observed, and the findings, errors first. `brokers` and `partitions` are None if the cluster cannot be read."""
 
-    services: Sequence[Document]
+    services: Sequence[ServiceState]
     findings: list[Finding]
-    brokers: Sequence[Document] | None = None
-    partitions: Document | None = None
-    unhealthy: Sequence[Document] = ()
+    brokers: Sequence[BrokerState] | None = None
+    partitions: PartitionTotals | None = None
+    tiering: TieringTotals = field(default_factory=TieringTotals)
+    unhealthy: Sequence[UnhealthyPartition] = ()
     journal: CoordinatorStatus = field(default_factory=CoordinatorStatus)
     audit: Audit = field(default_factory=Audit)
     moves: Sequence[MoveInProgress] = ()
@@ -61,7 +79,7 @@ async def read_health(session: Session) -> Health:
         services = await in_parallel(service_row(session, peer) for peer in replicas)
         health = Health(services=services, findings=list(service_findings(services)))
         try:
-            snapshot = await read_snapshot(session.peer(Role.METADATA))
+            snapshot = await session.metadata.snapshot()
             of_database = await database_findings(session, snapshot)
         except AquiferError as error:
             health.findings.append(failed_check("cluster", Role.METADATA, error))
@@ -81,12 +99,12 @@ async def read_health(session: Session) -> Health:
 
 
 async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health) -> None:
-    serving = {each["address"] for each in health.services if each["state"] == "serving"}
+    serving = {each.address for each in health.services if each.is_serving}
     with despite_outdated_database():
         (
             brokers,
             clocks,
-            (managed, tiering),
+            (health.tiering, tiering),
             health.journal,
             health.moves,
             wal,
@@ -100,10 +118,12 @@ async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, heal
         )
         producers = await producer_findings(session, brokers)
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
-    health.unhealthy, health.partitions = (
-        unhealthy_partitions(snapshot),
-        _totals(snapshot) | managed,
-    )
+    health.unhealthy, health.partitions = unhealthy_partitions(snapshot), _totals(snapshot)
+    if not brokers and has_broker_nodes(snapshot):
+        remedy = "start one; any new one will do"
+        health.findings.append(
+            FindingCode.NO_BROKER.found("brokers", "no broker is running", remedy)
+        )
     health.findings += chain(
         broker_findings(brokers),
         clocks,
@@ -116,23 +136,20 @@ async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, heal
     )
 
 
-async def _tiering(session: Session) -> tuple[Document, Iterable[Finding]]:
+async def _tiering(session: Session) -> tuple[TieringTotals, Iterable[Finding]]:
     try:
-        rows, total = await read_briefly(session)
+        listing = await read_briefly(session)
     except AquiferError as error:
-        # Unknown, which is not the same as zero lag.
-        return dict.fromkeys(tiering_totals([], 0)), [
-            failed_check("partitions", Role.MANAGER, error)
-        ]
-    return tiering_totals(rows, total), tiering_findings(rows)
+        return TieringTotals(), [failed_check("partitions", Role.MANAGER, error)]
+    return tiering_totals(listing), tiering_findings(listing.rows)
 
 
-def _totals(snapshot: cluster_pb2.ClusterSnapshot) -> Document:
+def _totals(snapshot: cluster_pb2.ClusterSnapshot) -> PartitionTotals:
     partitions = [each for topic in snapshot.topics for each in topic.partitions]
-    return {
-        "topics": len(snapshot.topics),
-        "expiration_paused_topics": sum(map(is_paused, snapshot.topics)),
-        "partitions": len(partitions),
-        "leaderless_partitions": count_leaderless(snapshot),
-        "under_replicated_partitions": sum(map(is_under_replicated, partitions)),
-    }
+    return PartitionTotals(
+        topics=len(snapshot.topics),
+        expiration_paused_topics=sum(map(is_expiration_paused, snapshot.topics)),
+        partitions=len(partitions),
+        leaderless_partitions=count_leaderless(snapshot),
+        under_replicated_partitions=sum(map(is_under_replicated, partitions)),
+    )

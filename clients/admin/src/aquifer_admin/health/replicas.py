@@ -2,14 +2,38 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.moves.progress import MoveInProgress
-from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import counted
+
+
+class PartitionCondition(StrEnum):
+    """What is wrong with a partition."""
+
+    OFFLINE = "offline"
+    RECOVERING = "recovering"
+    UNDER_REPLICATED = "under-replicated"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnhealthyPartition:
+    """A coordinated partition waits for no particular broker: any can be its home."""
+
+    topic: str
+    partition: int
+    state: PartitionCondition
+    coordinated: bool = False
+    replicas: Sequence[int] = ()
+    isr: Sequence[int] = ()
+    waiting_for: Sequence[int] = ()
+    failed_disks: Sequence[int] = ()
 
 
 def is_under_replicated(partition: pb.Partition) -> bool:
@@ -17,24 +41,25 @@ def is_under_replicated(partition: pb.Partition) -> bool:
     return len(partition.isr) < len(partition.original_replicas or partition.replicas)
 
 
-def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[Document]:
+def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[UnhealthyPartition]:
     """One row per partition, those that serve nothing first."""
     able = _able_to_recover(snapshot)
-    rows: list[Document] = [
-        {
-            "topic": topic.name,
-            "partition": each.partition,
-            "state": _state(each, able),
-            "replicas": list(each.replicas),
-            "isr": list(each.isr),
-            "waiting_for": [each.leader] if _is_recovering(each, able) else _waiting_for(each),
-            "failed_disks": list(each.offline_replicas),
-        }
+    rows = [
+        UnhealthyPartition(
+            topic=topic.name,
+            partition=each.partition,
+            state=_state(each, able),
+            coordinated=is_coordinated(topic.configs),
+            replicas=list(each.replicas),
+            isr=list(each.isr),
+            waiting_for=[each.leader] if _is_recovering(each, able) else _waiting_for(topic, each),
+            failed_disks=list(each.offline_replicas),
+        )
         for topic in snapshot.topics
         for each in topic.partitions
         if each.leader < 0 or _is_recovering(each, able) or is_under_replicated(each)
     ]
-    return sorted(rows, key=lambda row: row["state"] == "under-replicated")
+    return sorted(rows, key=lambda row: row.state is PartitionCondition.UNDER_REPLICATED)
 
 
 def count_leaderless(snapshot: pb.ClusterSnapshot) -> int:
@@ -44,24 +69,26 @@ def count_leaderless(snapshot: pb.ClusterSnapshot) -> int:
     return sum(each.leader < 0 or _is_recovering(each, able) for each in partitions)
 
 
-def replica_findings(unhealthy: Sequence[Document]) -> Iterator[Finding]:
-    """One for each state among the rows of `unhealthy_partitions`."""
+def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
+    """One for each state and remedy."""
     by_state = defaultdict(list)
     for row in unhealthy:
-        by_state[row["state"]].append(row)
-    leaderless = len(unhealthy) - len(by_state.get("under-replicated", ()))
-    for state, rows in by_state.items():
-        awaited = sorted({number for row in rows for number in row["waiting_for"]})
+        by_state[row.state, row.coordinated].append(row)
+    leaderless = sum(row.state is not PartitionCondition.UNDER_REPLICATED for row in unhealthy)
+    for (state, coordinated), rows in by_state.items():
+        awaited = sorted({number for row in rows for number in row.waiting_for})
         brokers = f"broker{'s' * (len(awaited) != 1)} {', '.join(map(str, awaited))}".strip()
+        if coordinated and not awaited:
+            brokers = "a broker; any new one will do"
         cause = f"{counted(len(rows), 'partition')} {'is' if len(rows) == 1 else 'are'} {state}"
-        named = ((row["topic"], row["partition"]) for row in rows)
-        if state == "under-replicated":
+        named = ((row.topic, row.partition) for row in rows)
+        if state is PartitionCondition.UNDER_REPLICATED:
             remedy = f"start {brokers}, or wait while the replicas there catch up"
             yield FindingCode.PARTITION_UNDER_REPLICATED.found("partitions", cause, remedy, named)
         else:
             remedy = (
                 f"nothing is read or written there. Start {brokers}"
-                if state == "offline"
+                if state is PartitionCondition.OFFLINE
                 else f"they serve again after recovery. If it lasts, check the log of {brokers}"
             )
             yield FindingCode.PARTITION_OFFLINE.found(
@@ -89,13 +116,17 @@ def _is_recovering(partition: pb.Partition, able: set[int]) -> bool:
     return partition.leader_recovering and partition.leader in able
 
 
-def _state(partition: pb.Partition, able: set[int]) -> str:
+def _state(partition: pb.Partition, able: set[int]) -> PartitionCondition:
     if partition.leader < 0:
-        return "offline"
-    return "recovering" if _is_recovering(partition, able) else "under-replicated"
+        return PartitionCondition.OFFLINE
+    if _is_recovering(partition, able):
+        return PartitionCondition.RECOVERING
+    return PartitionCondition.UNDER_REPLICATED
 
 
-def _waiting_for(partition: pb.Partition) -> list[int]:
+def _waiting_for(topic: pb.Topic, partition: pb.Partition) -> list[int]:
+    if is_coordinated(topic.configs):
+        return []
     if partition.leader >= 0:
         return [each for each in partition.replicas if each not in partition.isr]
     unreported = [each for each in partition.replicas if each not in partition.log_ends]

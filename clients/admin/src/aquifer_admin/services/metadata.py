@@ -36,7 +36,7 @@ from aquifer_admin.services.peer import Peer, is_unsupported
 class Metadata(Peer):
     """The RPCs that the command uses. `protos/aquifer/metadata` documents them."""
 
-    def _bind(self) -> None:
+    def _bind(self) -> None:  # noqa: PLR0915 - a table
         access_control = AccessControlServiceStub(self.channel)
         self.describe_access_control = Unary(
             self,

@@ -4,27 +4,19 @@ from collections.abc import Sequence
 
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 
-from aquifer_admin.health.processes import service_findings
+from aquifer_admin.health.processes import ServiceState, service_findings
 from aquifer_admin.health.reader import Health
 from aquifer_admin.services.connection import Role
-from aquifer_admin.web.queries import Service
 
 
-def findings(services: Sequence[Service], health: Health | None) -> list[Finding]:
+def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:
     """`services` are those that the cluster uses. They are newer than `health`, which an outage delays.
 
     A check that failed because its service is down, or unused, is left out.
     """
-    rows = [
-        {
-            "service": each.role,
-            "address": each.address,
-            "state": each.problem or "serving",
-            "error": None,
-        }
-        for each in services
-    ]
-    serving = {each.role for each in services} - {each.role for each in services if each.problem}
+    serving = {each.role for each in services} - {
+        each.role for each in services if not each.is_serving
+    }
     explained = {
         (FindingCode.CHECK_FAILED.value, role.value) for role in Role if role not in serving
     }
@@ -33,4 +25,4 @@ def findings(services: Sequence[Service], health: Health | None) -> list[Finding
         for each in (health.findings if health else ())
         if each.code != FindingCode.SERVICE_DOWN and (each.code, each.subject) not in explained
     )
-    return errors_first([*service_findings(rows), *others])
+    return errors_first([*service_findings(services), *others])

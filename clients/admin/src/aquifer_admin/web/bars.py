@@ -6,7 +6,7 @@ from itertools import pairwise
 from typing import Final
 
 from aquifer_admin.costs.extents import Extent, PartitionExtents
-from aquifer_admin.kafka.positions import Position
+from aquifer_admin.kafka.positions import GroupOffset
 
 _MOST_MARKERS: Final = 20
 
@@ -26,7 +26,7 @@ class Stretch:
 class Marker:
     """A group's position. `lag` is None while the end of the log is unknown."""
 
-    position: Position
+    position: GroupOffset
     lag: int | None
     left: float
 
@@ -45,7 +45,7 @@ class Bar:
         return self.groups[:_MOST_MARKERS]
 
 
-def bar_of(partition: PartitionExtents, positions: Sequence[Position]) -> Bar:
+def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar:
     """Whatever lies outside the log, such as an expired segment or position, is drawn at its edge."""
     start, end = partition.start_offset, max(partition.start_offset, partition.end_offset)
 
@@ -61,10 +61,10 @@ def bar_of(partition: PartitionExtents, positions: Sequence[Position]) -> Bar:
         "disk": partition.disk,
     }
     ranges = {
-        place: (within(extent.start_offset), within(extent.end_offset))
+        place: (within(extent.start_offset), within(extent.next_offset))
         for place, extent in known.items()
         # A diskless log has offsets on a broker even when no byte of it is there.
-        if extent and extent.end_offset > extent.start_offset and extent.size_bytes != 0
+        if extent and extent.next_offset > extent.start_offset and extent.size_bytes != 0
     }
     edges = sorted({edge for pair in ranges.values() for edge in pair})
     stretches = [

@@ -8,24 +8,22 @@ from typing import Final, Self, TypeVar
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
-from aquifer.metadata.v1.remote_log_metadata_service_pb2 import GetSegmentHistoryRequest
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 
-from aquifer_admin.cluster.lookup import in_parallel, read_segments, read_snapshot
+from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, read_segments
 from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
-from aquifer_admin.health.processes import probe
+from aquifer_admin.health.processes import ServiceState, probe_service
 from aquifer_admin.health.reader import Health, read_health
-from aquifer_admin.kafka.positions import Position, topic_positions
+from aquifer_admin.kafka.positions import GroupOffset, topic_positions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
-from aquifer_admin.segments.explanations import read_explanations
-from aquifer_admin.services.connection import Peer, Role, Session
-from aquifer_admin.wal.journal import read_pins, read_shards
-from aquifer_admin.wal.pins import pin_document, read_leader_pins
+from aquifer_admin.segments.explanations import Explanation, read_explanations
+from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.wal.journal import read_shards
+from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 
 T = TypeVar("T")
@@ -36,17 +34,10 @@ _LARGE_CLUSTER: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Service:
-    """One replica of a service, and why it does not serve; None if it does."""
-
-    role: Role
-    address: str
-    problem: str | None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Brokers:
-    """The broker nodes; none if the services are used only by Apache Kafka."""
+    """The broker nodes, and whether the cluster has ever had one."""
+
+    has_nodes: bool
 
     loads: Sequence[BrokerLoad]
     moves: Sequence[MoveInProgress]
@@ -56,7 +47,7 @@ class Brokers:
 class Wal:
     """The partitions that keep WAL files, the oldest first."""
 
-    pins: Sequence[Document]
+    pins: Sequence[Pin]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,11 +80,12 @@ class Queries:
         await self._of_cluster.aclose()
         await self._of_topics.aclose()
 
-    async def services(self) -> Reading[list[Service]]:
+    async def services(self) -> Reading[list[ServiceState]]:
         """Apart from `health`, so that an outage shows while that waits for its deadlines."""
-        peers = [(role, peer) for role in Role for peer in self._session.replicas(role)]
+        peers = [peer for role in Role for peer in self._session.replicas(role)]
         return await self._read_of_cluster(
-            "services", lambda: in_parallel(_service(*each) for each in peers)
+            "services",
+            lambda: in_parallel(probe_service(each, _HEALTH_DEADLINE_S) for each in peers),
         )
 
     async def health(self) -> Reading[Health]:
@@ -113,39 +105,35 @@ class Queries:
         """For a topic that is newer than `usage`."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
-    async def positions(self, topic: Topic) -> Reading[list[Position]]:
+    async def positions(self, topic: Topic) -> Reading[list[GroupOffset]]:
         key = ("positions", topic.topic_id)
-        return await self._read_of_topic(key, lambda: topic_positions(self._metadata, topic))
+        return await self._read_of_topic(
+            key, lambda: topic_positions(self._session.metadata, topic)
+        )
 
     async def segments(
         self, topic: TopicExtents, partition: int
     ) -> Reading[list[RemoteLogSegmentMetadata]]:
         key, where = ("segments", topic.topic_id, partition), _where(topic, partition)
-        return await self._read_of_topic(key, lambda: read_segments(self._metadata, where))
+        return await self._read_of_topic(key, lambda: read_segments(self._session.metadata, where))
 
     async def history(
         self, topic: TopicExtents, partition: int, segment_id: str
     ) -> Reading[list[Document]]:
         async def read() -> list[Document]:
-            stub = RemoteLogMetadataServiceStub(self._metadata.channel)
             named = RemoteLogSegmentId(topic_id_partition=_where(topic, partition), id=segment_id)
-            request = GetSegmentHistoryRequest(segment_id=named)
-            answer = await self._metadata.ask(stub.GetSegmentHistory, request)
+            answer = await self._session.metadata.get_segment_history(segment_id=named)
             return list(map(documents.segment_event, answer.events))
 
         return await self._read_of_topic(("history", topic.topic_id, partition, segment_id), read)
 
     async def why(
         self, topic: TopicExtents, partition: int, offset: int | None
-    ) -> Reading[list[Document]]:
+    ) -> Reading[list[Explanation]]:
         key, where = ("why", topic.topic_id, partition, offset), _where(topic, partition)
         return await self._read_of_topic(
             key, lambda: read_explanations(self._session, [where], offset=offset)
         )
-
-    @property
-    def _metadata(self) -> Peer:
-        return self._session.peer(Role.METADATA)
 
     @property
     def _wait_s(self) -> float:
@@ -158,18 +146,19 @@ class Queries:
         return await self._of_topics.read(key, query, self._wait_s)
 
     async def _brokers(self) -> Brokers:
-        snapshot = await read_snapshot(self._metadata)
+        snapshot = await self._session.metadata.snapshot()
         return Brokers(
+            has_nodes=has_broker_nodes(snapshot),
             loads=await read_broker_loads(self._session, snapshot),
             moves=await read_moves(self._session, snapshot),
         )
 
     async def _wal(self) -> Wal:
-        pins = await read_leader_pins(self._session)
+        pins = await leader_pins(self._session)
         if (shards := await read_shards(self._session)) is not None and shards.shards:
-            pins += map(pin_document, await read_pins(self._session))
+            pins += await coordinated_pins(self._session)
         return Wal(
-            pins=sorted(pins, key=lambda each: -each["oldest_age_ms"]),
+            pins=sorted(pins, key=lambda each: -each.oldest_age_ms),
         )
 
     async def _usage(self) -> Usage:
@@ -192,12 +181,6 @@ def _usage(extents: Extents, prices: Prices) -> Usage:
         wal_bytes=total([each.wal_bytes for each in extents.topics]),
         disk_bytes=total([each.disk_bytes for each in extents.topics]),
     )
-
-
-async def _service(role: Role, peer: Peer) -> Service:
-    found = await probe(peer, deadline_s=_HEALTH_DEADLINE_S)
-    problem = None if found["state"] == "serving" else found["error"] or found["state"]
-    return Service(role=role, address=peer.address, problem=problem)
 
 
 def _where(topic: TopicExtents, partition: int) -> TopicIdPartition:

@@ -22,7 +22,7 @@ from aquifer_rpc.telemetry.findings import FindingsGauge
 from opentelemetry.metrics import get_meter_provider
 from opentelemetry.sdk.metrics import MeterProvider
 
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.traces.client import TraceQueries
 from aquifer_admin.web import guards, sign_in
 from aquifer_admin.web.pages import overview, topic, traces
@@ -46,7 +46,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
         InvalidConfigurationError: the address cannot be listened on, or a credential cannot be read.
     """
     # Opened now, so that a bad TLS file fails the start and not each page.
-    metadata, token_file = session.peer(Role.METADATA), session.options.token_file
+    metadata, token_file = session.metadata, session.options.token_file
     async with AsyncExitStack() as stack:
         collector = None
         if settings.collector:

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-import typer
 from aquifer_core.text.redaction import quotable
 
 from aquifer_admin.costs.prices import DEFAULT_PRICES, Prices
+from aquifer_admin.output.errors import UsageError
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7900"
 TRACE_ID_FIELD: Final = "{trace_id}"
@@ -88,7 +88,7 @@ def parse_address(option: str, text: str) -> Address:
     """Raises `BadParameter` unless the text is `HOST:PORT`, with or without `http://`."""
     address = parse_authority(text.strip().removeprefix("http://").rstrip("/"))
     if address is None or address.port is None:
-        raise typer.BadParameter(
+        raise UsageError(
             f"invalid address {quotable(text)!r}; {option} takes HOST:PORT, such as {DEFAULT_LISTEN}"
         )
     return address
@@ -99,7 +99,7 @@ def parse_hosts(texts: list[str]) -> frozenset[str]:
     hosts = set()
     for text in filter(None, map(str.strip, ",".join(texts).split(","))):
         if (address := parse_authority(text)) is None:
-            raise typer.BadParameter(
+            raise UsageError(
                 f"invalid host {quotable(text)!r}; --allow-host takes whole names without"
                 " a scheme, such as console.example.com"
             )
@@ -110,7 +110,7 @@ def parse_hosts(texts: list[str]) -> frozenset[str]:
 def parse_viewer(text: str) -> TraceViewer:
     """Raises `BadParameter` unless the text is an HTTP URL without credentials, which pages would show."""
     if not re.fullmatch(r"https?://[^\s/@?#{}]+([/?#]\S*)?", text) or not text.isprintable():
-        raise typer.BadParameter(
+        raise UsageError(
             f"invalid URL {quotable(text)!r}; --trace-viewer takes an http or https URL without"
             f" credentials, such as http://jaeger:16686/trace/{TRACE_ID_FIELD}"
         )

@@ -10,15 +10,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
-from aquifer.metadata.v1.access_control_service_pb2 import DescribeAccessControlRequest
-from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 from aquifer_core.bounds.console import CONSOLE_SIGN_IN_TIME, CONSOLE_SIGN_INS
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
 from aquifer_rpc.auth.tokens import TOKEN, shared_token_file
-from aquifer_rpc.client.calls import call_unary, with_token
 from aquifer_rpc.request_context import despite_outdated_database, untraced
 
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
 
 V = TypeVar("V")
 
@@ -32,7 +29,7 @@ class Visitors:
     """Checks tokens, and keeps sign-ins in memory, so that no cookie holds a token."""
 
     def __init__(
-        self, metadata: Peer, token_file: Path, now_s: Callable[[], float] = time.monotonic
+        self, metadata: Metadata, token_file: Path, now_s: Callable[[], float] = time.monotonic
     ) -> None:
         """Raises `InvalidConfigurationError` unless the file holds a token."""
         self._metadata = metadata
@@ -98,15 +95,9 @@ class Visitors:
         return self._is_enforcing
 
     async def _may_view(self, token: str) -> bool:
-        # Exactly viewers and operators may call this.
-        method = AccessControlServiceStub(self._metadata.channel).DescribeAccessControl
         try:
             with untraced(), despite_outdated_database():
-                await call_unary(
-                    with_token(method, token),
-                    DescribeAccessControlRequest(),
-                    deadline_s=_CHECK_DEADLINE_S,
-                )
+                await self._metadata.check_viewer(token, _CHECK_DEADLINE_S)
         except AquiferError as error:
             if error.reason in _REFUSALS:
                 return False

@@ -31,6 +31,7 @@ class FindingCode(StrEnum):
     SERVICE_DOWN = "service_down", "error", "A replica of a service does not serve. Start it, or see its log."
     STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database. The finding has its remedy."
     BROKER_DOWN = "broker_down", "error", "A registered broker has no lease, or does not respond. Start it, or drain and remove it."
+    NO_BROKER = "no_broker", "warning", "The cluster has had broker nodes, and none is registered. Start one; any new one will do."
     CHECK_FAILED = "check_failed", "error", "Something could not be checked. Remove the cause, which is often another finding."
     CHECK_SKIPPED = "check_skipped", "warning", "A process does not offer a check, for example until it is upgraded."
     CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database. Correct the address."

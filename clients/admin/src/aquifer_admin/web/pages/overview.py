@@ -21,13 +21,16 @@ async def read(queries: Queries) -> dict[str, Any]:
     services, health, brokers, wal, usage = await asyncio.gather(
         queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
     )
-    has_no_nodes = brokers.value is not None and not brokers.value.loads
-    if has_no_nodes and services.value is not None:
-        # Apache Kafka has its own RemoteLogManager.
-        used = [
-            each for each in services.value if each.role is not Role.MANAGER or not each.problem
-        ]
-        services = replace(services, value=used)
+    has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
+    # Only broker nodes need a manager; Apache Kafka has its own.
+    needed = [
+        each
+        for each in services.value or ()
+        if each.is_serving or not (has_no_nodes and each.role is Role.MANAGER)
+    ]
+    topics = usage.value.extents.topics if usage.value else ()
+    if services.value and any(each.is_apache_kafka for each in topics):
+        services = replace(services, value=needed)
     loads = brokers.value.loads if brokers.value else ()
     return {
         "zones": {zone: list(own) for zone, own in groupby(loads, lambda each: each.rack)},
@@ -38,7 +41,8 @@ async def read(queries: Queries) -> dict[str, Any]:
         "wal": wal,
         "usage": usage,
         "has_no_nodes": has_no_nodes,
-        "findings": findings(services.value or (), health.value),
+        "needed": needed,
+        "findings": findings(needed, health.value),
     }
 
 
