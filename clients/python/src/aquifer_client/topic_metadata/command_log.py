@@ -50,7 +50,7 @@ Command: TypeAlias = tuple[pb.MetadataCommand, Segment | Update | None]
 
 _HEADER: Final = "aquifer"
 _BACKOFF: Final = Backoff.between(0.05, 1.0)
-_SEALED: Final = "it was closed by `aquifer metadata import`"
+_SEALED: Final = "it was closed by an import into PostgreSQL"
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.text.escaping import shell_arguments
 
 LOSSES: Final = frozenset({FindingCode.OFFSETS_MISSING, FindingCode.JOURNAL_DAMAGED})
 """The findings of `audit_offsets`."""
@@ -75,8 +76,8 @@ def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
 
 def accept_command(topic: str, partition: int | None) -> str:
     """The command that accepts the losses of a partition or a whole topic, between backticks."""
-    number = "" if partition is None else f" {partition}"
-    return f"`aquifer scrub --accept-loss {'-- ' * topic.startswith('-')}{topic}{number}`"
+    number = () if partition is None else (partition,)
+    return f"`aquifer scrub --accept-loss {shell_arguments(topic, *number)}`"
 
 
 def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:

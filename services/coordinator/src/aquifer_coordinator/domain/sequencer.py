@@ -306,7 +306,7 @@ def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: in
     if batch.base_offset != log.end_offset:
         raise CorruptDataError(
             f"the journal continues {log_name(log.key)} at offset {batch.base_offset}, not at its end"
-            f" {log.end_offset}; run aquifer metadata rebuild on an empty database"
+            f" {log.end_offset}; run `aquifer metadata rebuild` on an empty database"
         )
     if entry[0] == Kind.BATCH:
         wal_epoch = wal_epoch_of(encoded_coordinates(entry[1:]))

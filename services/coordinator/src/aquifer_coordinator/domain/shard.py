@@ -116,7 +116,7 @@ class Shard:
             return ""
         return (
             f"the database lacks journal entries of {len(keys)} partitions, such as"
-            f" {log_name(min(keys))}; run aquifer metadata rebuild on an empty database"
+            f" {log_name(min(keys))}; run `aquifer metadata rebuild` on an empty database"
         )
 
     def advance(self, wal_epoch: int, floor: int) -> None:

@@ -100,5 +100,5 @@ class JournalTail:
 def _incomplete(info: ShardInfo) -> CorruptDataError:
     return CorruptDataError(
         f"the journal of shard {info.shard} lacks a round between {info.checkpoint_sequence + 1} and"
-        f" {info.head.sequence}, or has a wrong one; run aquifer metadata rebuild on an empty database"
+        f" {info.head.sequence}, or has a wrong one; run `aquifer metadata rebuild` on an empty database"
     )

@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.text.escaping import shell_word
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import is_unimplemented
@@ -44,7 +45,7 @@ class StoreGuard:
             raise PreconditionError(
                 f"{found.location or 'the store'} has none of the newest segments in metadata, so nothing is copied or deleted."
                 " Correct the storage service's endpoint, bucket or key prefix. To use this store as it is,"
-                " set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt`",
+                f" set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt {shell_word(found.location or 'LOCATION')}`",
                 reason=ErrorReason.STORE_MISMATCH,
             )
         self._verified_location = found.location

@@ -165,7 +165,8 @@ final class GapGuard {
 
     private String describe(Gap gap) {
         return "The metadata service has no segments for the tiered offsets " + gap.start() + " to " + (gap.end() - 1) + " of "
-                + partition.topicPartition() + "; run `aquifer metadata import` if Kafka's metadata topic has them,"
+                + partition.topicPartition() + "; run `aquifer metadata import --bootstrap-server HOST:PORT`"
+                + " if Kafka's metadata topic has them,"
                 + " or else check its database and run `aquifer metadata rebuild --segments-only`";
     }
 }
