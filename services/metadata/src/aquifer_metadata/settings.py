@@ -44,10 +44,10 @@ class ClusterSettings(Group):
     """Interval at which watches poll for missed notifications."""
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum interval between messages of a cluster watch."""
-    default_partitions: PositiveInt = 1
-    """Default number of partitions of a new topic."""
-    default_replication_factor: PositiveInt = 1
-    """Default replication factor of a new topic."""
+    default_partitions: PositiveInt | None = None
+    """Overrides the brokers' `num.partitions`, however a topic is created."""
+    default_replication_factor: PositiveInt | None = None
+    """Overrides the brokers' `default.replication.factor`, however a topic is created."""
     max_replication_factor: PositiveInt | None = None
     """Highest replication factor accepted. Leave it unset until every broker is upgraded: a value above 1 also admits brokers that cannot replicate."""
     max_partitions_per_topic: PositiveInt = 10_000
@@ -59,7 +59,7 @@ class ClusterSettings(Group):
     def _the_default_is_not_refused(self) -> Self:
         if (
             self.max_replication_factor
-            and self.default_replication_factor > self.max_replication_factor
+            and (self.default_replication_factor or 1) > self.max_replication_factor
         ):
             raise ValueError(
                 f"default_replication_factor {self.default_replication_factor} is above max_replication_factor"

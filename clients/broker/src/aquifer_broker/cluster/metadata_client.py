@@ -159,6 +159,14 @@ class GrpcClusterMetadata:
             async for message in changes:
                 yield update_from_pb(message)
 
+    async def creation_defaults(self) -> dict[str, int]:
+        await self._channel.until_connected()
+        request = pb.DescribeConfigsRequest(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, accepts_omissions=True
+        )
+        answer = await call_unary(self._stub.DescribeConfigs, request, deadline_s=self._deadline_s)
+        return {key: int(value) for key, value in answer.topic_defaults.configs.items()}
+
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:

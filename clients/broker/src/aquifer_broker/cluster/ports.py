@@ -172,6 +172,13 @@ class ClusterMetadata(OffsetStore, Protocol):
         """
         ...
 
+    async def creation_defaults(self) -> dict[str, int]:
+        """The cluster's `num.partitions` and `default.replication.factor`.
+
+        They are missing while the service or a broker is of a release that does not report them.
+        """
+        ...
+
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, Self, TypeVar
 
+from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
@@ -178,8 +179,16 @@ class BrokerConfig:
         return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
-        """The properties of the file that are defaults of topic configs."""
-        return {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
+        """The properties of the file that are defaults of topic configs, and `creation_defaults`."""
+        stated = {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
+        return stated | {key: str(value) for key, value in self.creation_defaults().items()}
+
+    def creation_defaults(self) -> dict[str, int]:
+        """This broker's `num.partitions` and `default.replication.factor`."""
+        return {
+            NUM_PARTITIONS: self.num_partitions,
+            DEFAULT_REPLICATION_FACTOR: self.default_replication_factor,
+        }
 
     def storage_manager_configs(self, cluster_id: str) -> dict[str, str]:
         """Properties for the RemoteStorageManager's `configure`."""

@@ -149,14 +149,14 @@ _TOPICS: Final = (
         "num.partitions",
         _I,
         1,
-        "Default number of partitions of a new topic.",
+        "Default number of partitions of a new topic. The cluster uses the highest value of its brokers.",
         validator=at_least(1),
     ),
     define(
         "default.replication.factor",
         _I,
         1,
-        "Default replication factor of a new topic.",
+        "Default replication factor of a new topic. The cluster uses the highest value of its brokers with a disk.",
         validator=between(1, 32_767),
     ),
     define(

@@ -1,8 +1,11 @@
-"""The defaults of topic configs that delete records. They belong to the cluster, although each broker's settings name them."""
+"""The defaults of new topics, and of topic configs that delete records. They belong to the cluster, although each broker's settings name them."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
+
+NUM_PARTITIONS: Final = "num.partitions"
+DEFAULT_REPLICATION_FACTOR: Final = "default.replication.factor"
 
 DELETING_KEYS: Final = (
     "cleanup.policy",

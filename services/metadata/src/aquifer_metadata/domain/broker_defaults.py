@@ -35,6 +35,7 @@ class BrokerDefaults:
             static: Properties from each broker's file; None for a release that does not send them.
             dynamic: Dynamic properties by decimal broker id; the empty key applies to all.
         """
+        self._static = static
         shared = dynamic.get("", {})
         self.stated = {
             broker_id: _parsed(None, properties, shared, dynamic.get(str(broker_id), {}))
@@ -50,6 +51,11 @@ class BrokerDefaults:
             defaults = _parsed(properties, shared, dynamic.get(str(broker_id), {}))
             if defaults not in self._defaults.values():
                 self._defaults[f"broker {broker_id}"] = defaults
+
+    def count_of(self, broker_id: int, key: str) -> int | None:
+        """A number that a broker has registered, such as `num.partitions`; None if it sent no valid one."""
+        text = (self._static.get(broker_id) or {}).get(key, "")
+        return int(text) if text.isdecimal() else None
 
     def check(self, configs: Mapping[str, str], before: Mapping[str, str] | None = None) -> None:
         """Checks the sizes, and runs `check_topic_configs` as each broker would.

@@ -121,6 +121,10 @@ class TopicStore(Protocol):
         """The most partitions that a topic may have."""
         ...
 
+    async def creation_defaults(self) -> Mapping[str, str]:
+        """The cluster's `num.partitions` and `default.replication.factor`, each only if it is certain."""
+        ...
+
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
         """Creates topics, with one result each."""
         ...

@@ -176,7 +176,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.DescribeConfigsResponse:
         resource = _config_resource(request.resource_type, request.resource_name)
         configs = _shown(resource, await self._stores.configs.describe(resource))
-        defaults = await self._stores.configs.topic_defaults(resource)
+        defaults = await (
+            self._stores.configs.topic_defaults(resource)
+            if resource.name
+            else self._stores.topics.creation_defaults()
+        )
         response = pb.DescribeConfigsResponse(
             topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults)
         )

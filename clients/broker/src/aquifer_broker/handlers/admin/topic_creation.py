@@ -3,10 +3,12 @@
 import asyncio
 import re
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final, Self
 
 import structlog
 from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST
+from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.internal_topics import check_not_reserved
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
@@ -89,7 +91,7 @@ class TopicCreation:
         return [no if no is not None else next(results) for no in refused]
 
     async def create_automatically(self, names: Sequence[str]) -> dict[str, ErrorCode]:
-        """Creates topics with the broker's defaults; returns error codes for those not yet available.
+        """Creates topics with the cluster's defaults; returns error codes for those not yet available.
 
         Waits only briefly, because the connection's other requests queue behind this one; creation continues
         in the background.
@@ -113,29 +115,23 @@ class TopicCreation:
         topics = [NewTopic(name=name, num_partitions=-1, replication_factor=-1) for name in names]
         timeout_s = self._services.config.request_timeout_ms / 1000
         try:
-            results = await self.create(
-                self.with_defaults(topics), validate_only=False, timeout_s=timeout_s
-            )
+            topics = await self.with_defaults(topics, timeout_s)
+            results = await self.create(topics, validate_only=False, timeout_s=timeout_s)
         except Exception as error:
             return _not_created(names, error)
         return dict(zip(names, map(_automatic_code, results), strict=True))
 
-    def with_defaults(self, topics: Sequence[NewTopic]) -> list[NewTopic]:
-        """The same topics with -1 replaced by this broker's defaults."""
-        return [
-            NewTopic(
-                name=topic.name,
-                num_partitions=self._services.config.num_partitions
-                if topic.num_partitions == -1 and not topic.assignments
-                else topic.num_partitions,
-                replication_factor=self._services.config.default_replication_factor
-                if topic.replication_factor == -1 and not topic.assignments
-                else topic.replication_factor,
-                assignments=topic.assignments,
-                configs=topic.configs,
-            )
-            for topic in topics
-        ]
+    async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
+        """The same topics with -1 replaced by the cluster's defaults, or this broker's where it has none.
+
+        Passing -1 on would give a topic one replica if the metadata service is of an earlier release.
+        """
+        if not any(map(_needs_default, topics)):
+            return list(topics)
+        defaults = self._services.config.creation_defaults()
+        async with asyncio.timeout(timeout_s):
+            defaults |= await self._services.metadata.creation_defaults()
+        return [_filled(each, defaults) if _needs_default(each) else each for each in topics]
 
     def check_configs(self, configs: Mapping[str, str | None]) -> None:
         """Checks the configs of a new topic.
@@ -171,6 +167,19 @@ class TopicCreation:
             lambda: all(view.topic_by_id(topic_id) is not None for topic_id in made), limit_s
         ):
             await self._services.partitions.wait_settled(limit_s)
+
+
+def _needs_default(topic: NewTopic) -> bool:
+    return not topic.assignments and -1 in (topic.num_partitions, topic.replication_factor)
+
+
+def _filled(topic: NewTopic, defaults: Mapping[str, int]) -> NewTopic:
+    count, factor = topic.num_partitions, topic.replication_factor
+    return replace(
+        topic,
+        num_partitions=defaults[NUM_PARTITIONS] if count == -1 else count,
+        replication_factor=defaults[DEFAULT_REPLICATION_FACTOR] if factor == -1 else factor,
+    )
 
 
 def _not_created(names: Sequence[str], error: Exception) -> dict[str, ErrorCode]:

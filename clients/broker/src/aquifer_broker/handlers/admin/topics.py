@@ -53,9 +53,10 @@ class CreateTopicsHandler:
         ]
         try:
             TOPICS_PER_REQUEST.check(len(once))
-            wanted = self._creation.with_defaults([_new_topic(topic) for topic in once])
+            timeout_s = _timeout_s(self._services, body)
+            wanted = await self._creation.with_defaults(list(map(_new_topic, once)), timeout_s)
             results = await self._creation.create(
-                wanted, validate_only=body.validate_only, timeout_s=_timeout_s(self._services, body)
+                wanted, validate_only=body.validate_only, timeout_s=timeout_s
             )
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_created", error=str(error))

@@ -351,7 +351,9 @@ class RegisterBrokerRequest(_message.Message):
 
     @_builtins.property
     def topic_defaults(self) -> Global___BrokerConfigs:
-        """The properties in its file that are defaults of topic configs, such as `log.cleanup.policy`. Absent: unknown."""
+        """The properties in its file that are defaults of topic configs, such as `log.cleanup.policy`, and its `num.partitions` and
+        `default.replication.factor`. Absent: unknown.
+        """
 
     def __init__(
         self,
@@ -1062,7 +1064,9 @@ class DescribeConfigsResponse(_message.Message):
 
     @_builtins.property
     def topic_defaults(self) -> Global___BrokerConfigs:
-        """Of a registered broker, `topic_defaults` as in its registration. Absent: unknown."""
+        """Of a registered broker, `topic_defaults` as in its registration. Absent: unknown.
+        Of all brokers, the cluster's `num.partitions` and `default.replication.factor`; each is left out while a broker does not report it.
+        """
 
     def __init__(
         self,

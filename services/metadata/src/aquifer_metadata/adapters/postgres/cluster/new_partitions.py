@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from aquifer_core.bounds.stored import new_partitions_bound
+from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     NewPartitions,
@@ -20,11 +21,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     IS_COORDINATED,
+    load_broker_defaults,
     load_brokers,
     load_drained_brokers,
 )
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import homes, leadership, placement, stateless
+from aquifer_metadata.domain.new_topics import DefaultCount, default_counts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,12 +35,13 @@ class TopicDefaults:
     """Defaults of new topics.
 
     Attributes:
+        num_partitions, replication_factor: override the brokers' defaults, unless None.
         max_partitions: maximum partitions per topic.
         max_replication_factor: maximum replicas of a partition; None for no limit.
     """
 
-    num_partitions: int = 1
-    replication_factor: int = 1
+    num_partitions: int | None = None
+    replication_factor: int | None = None
     max_partitions: int = 10_000
     max_replication_factor: int | None = None
 
@@ -48,6 +52,7 @@ class PartitionFactory:
     def __init__(self, defaults: TopicDefaults) -> None:
         self._defaults = defaults
         self._brokers: tuple[BrokerInfo, ...] | None = None
+        self._counts: dict[str, DefaultCount] | None = None
         self._drained: frozenset[int] | None = None
         self._present: int | None = None
         self._homes: Counter[int] | None = None
@@ -64,11 +69,27 @@ class PartitionFactory:
         total = sum(after - before for before, after in growths if before < after <= most)
         new_partitions_bound(most).check(total)
 
-    def count_of(self, new: NewTopic) -> int:
+    async def default_counts(self, connection: AsyncConnection) -> Mapping[str, DefaultCount]:
+        """See `new_topics.default_counts`."""
+        if self._counts is None:
+            overrides = {
+                NUM_PARTITIONS: self._defaults.num_partitions,
+                DEFAULT_REPLICATION_FACTOR: self._defaults.replication_factor,
+            }
+            brokers = await self._all_brokers(connection)
+            self._counts = default_counts(
+                brokers, await load_broker_defaults(connection), overrides
+            )
+        return self._counts
+
+    async def count_of(self, connection: AsyncConnection, new: NewTopic) -> int:
         """The number of partitions that a new topic asks for."""
-        if new.assignments:
-            return len(new.assignments)
-        return self._defaults.num_partitions if new.num_partitions == -1 else new.num_partitions
+        if new.assignments or new.num_partitions != -1:
+            return len(new.assignments) or new.num_partitions
+        if new.topic_id is not None:
+            # The brokers' default could add partitions to a returning topic, and so move its keys.
+            return self._defaults.num_partitions or 1
+        return (await self.default_counts(connection))[NUM_PARTITIONS].value
 
     async def with_default_mode(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
         """See `stateless.with_default_mode`."""
@@ -82,7 +103,9 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
-        count, factor = self.count_of(new), new.replication_factor
+        count, factor = await self.count_of(connection, new), new.replication_factor
+        if factor == -1:
+            factor = (await self.default_counts(connection))[DEFAULT_REPLICATION_FACTOR].value
         if not 0 < count <= self._defaults.max_partitions:
             raise self._partitions_refused(new.name, self._out_of_range(count, 1))
         if new.assignments and new.num_partitions not in (-1, len(new.assignments)):
@@ -91,7 +114,7 @@ class PartitionFactory:
             connection,
             TopicInfo(topic_id=KafkaUuid.ZERO, name=new.name, partitions=(), configs=new.configs),
             count=count,
-            factor=self._defaults.replication_factor if factor == -1 else factor,
+            factor=factor,
             assignments=new.assignments,
         )
 

@@ -113,9 +113,11 @@ class SqlTopicStore:
     def max_partitions(self) -> int:
         return self._defaults.max_partitions
 
+    async def creation_defaults(self) -> Mapping[str, str]:
+        counts = await self._database.read(PartitionFactory(self._defaults).default_counts)
+        return {key: str(each.value) for key, each in counts.items() if each.is_certain}
+
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
-        counter = PartitionFactory(self._defaults)
-        counter.check_total((0, counter.count_of(new)) for new in topics)
 
         async def work(connection: AsyncConnection) -> TopicResults:
             creation = _Creation(
@@ -126,6 +128,8 @@ class SqlTopicStore:
                 validate_only=validate_only,
                 taken=await _taken_names(connection, topics),
             )
+            counts = [await creation.factory.count_of(connection, new) for new in topics]
+            creation.factory.check_total((0, count) for count in counts)
             results = []
             for new in topics:
                 # The checks of a given id read the tables.

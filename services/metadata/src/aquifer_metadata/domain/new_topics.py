@@ -1,0 +1,41 @@
+"""The partition count and replication factor of a topic whose creator names none."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DefaultCount:
+    """`is_certain` is false without brokers, and if one is of a release that does not report its value."""
+
+    value: int
+    is_certain: bool
+
+
+def default_counts(
+    brokers: Collection[BrokerInfo], defaults: BrokerDefaults, overrides: Mapping[str, int | None]
+) -> dict[str, DefaultCount]:
+    """By broker property: the service's override, or else the highest value of a registered broker.
+
+    A broker that omits a setting, or is stopped, thus never costs a topic its replicas. Stateless brokers
+    keep none, so they have no say in the replication factor beside brokers with a disk.
+    """
+
+    def count(key: str, deciding: Collection[BrokerInfo]) -> DefaultCount:
+        if override := overrides.get(key):
+            return DefaultCount(value=override, is_certain=True)
+        values = [defaults.count_of(each.broker_id, key) for each in deciding]
+        return DefaultCount(
+            value=max(filter(None, values), default=1), is_certain=bool(values) and all(values)
+        )
+
+    with_disk = [each for each in brokers if not each.is_stateless]
+    return {
+        NUM_PARTITIONS: count(NUM_PARTITIONS, brokers),
+        DEFAULT_REPLICATION_FACTOR: count(DEFAULT_REPLICATION_FACTOR, with_disk or brokers),
+    }
