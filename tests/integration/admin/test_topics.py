@@ -197,3 +197,30 @@ async def test_invalid_topic_id_is_rejected(admin: AdminCommand) -> None:
     assert refused.code != 0
     assert "topic_id" in refused.out + refused.err
     assert (await admin.json("topics", "list"))["topics"] == []
+
+
+async def test_unknown_defaults_are_reported(admin: AdminCommand) -> None:
+    """These brokers register none, and cannot be reached."""
+    [notice] = (await admin.json("topics", "create", "orders"))["notices"]
+    assert "the brokers could not be asked" in notice
+
+
+async def test_a_tiered_topic_that_frees_no_disk_says_so(
+    admin: AdminCommand, cluster_stub: Any
+) -> None:
+    async def notices(*words: str) -> int:
+        done = await admin.run("topics", *words)
+        assert done.code == 0, done
+        return sum("set local.retention.ms" in line for line in done.out.splitlines())
+
+    assert await notices("create", "tiered", "--tiered") == 1
+    assert await notices("create", "diskless", "--diskless") == 0
+    assert await notices("create", "plain") == 0
+    assert await notices("alter", "plain", "--set=remote.storage.enable=true") == 1
+    assert await notices("alter", "plain", "--set=local.retention.ms=1h") == 0
+    change = pb.ConfigChange(
+        key="log.local.retention.ms", value="1000", operation=pb.CONFIG_OPERATION_SET
+    )
+    request = pb.AlterConfigsRequest(resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, changes=[change])
+    await call_unary(cluster_stub.AlterConfigs, request)
+    assert await notices("alter", "plain", "--unset=local.retention.ms") == 0

@@ -3,32 +3,32 @@
 import signal
 import sys
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Annotated
 
 import typer
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
-from aquifer_core.errors import AquiferError
-from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import escaped
 
-from aquifer_admin.cluster.lookup import find_topic, read_snapshot, require_unambiguous
-from aquifer_admin.cluster.topic_lookup import TopicIdOption
+from aquifer_admin.cluster.lookup import find_topic
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
-from aquifer_admin.health.audit import read_audit
+from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import REMOTE_STORAGE_ENABLE, Document
 from aquifer_admin.output.values import as_configs
-from aquifer_admin.recovery.cluster_restore import await_newer_manifest, describe_recovery
-from aquifer_admin.services.connection import Peer, Role, Session
+from aquifer_admin.recovery.returned_topic import audit_returned_topic
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
-from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
+from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
 from aquifer_admin.terminal.units import topic_config_value
+from aquifer_admin.topics.changes import alter_topic, delete_topics
+from aquifer_admin.topics.creation import create_topic
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 
@@ -55,13 +55,13 @@ _PARTITION = (
 _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
+_SHAPE = (*(each for each in _TOPIC[2:] if each.key != "leaderless_partitions"), _DISKLESS)
 _OPERATIONS = {
     "set": cluster_pb2.CONFIG_OPERATION_SET,
     "append": cluster_pb2.CONFIG_OPERATION_APPEND,
     "subtract": cluster_pb2.CONFIG_OPERATION_SUBTRACT,
 }
 
-TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 CheckOnly = Annotated[
     bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
 ]
@@ -75,7 +75,7 @@ async def list_topics(
     ] = False,
 ) -> Report:
     """List all topics."""
-    snapshot = await read_snapshot(session.peer(Role.METADATA))
+    snapshot = await session.metadata.snapshot()
     topics = sorted(snapshot.topics, key=lambda each: each.name)
     rows = [documents.topic(each) for each in topics]
     shown = [*_TOPIC, *[_DISKLESS] * any(_DISKLESS.key in row for row in rows)]
@@ -99,9 +99,8 @@ async def describe(
     session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
 ) -> Report:
     """Show a topic's settings, leaders, remote data and records in WAL files."""
-    peer = session.peer(Role.METADATA)
-    snapshot = await read_snapshot(peer)
-    found = await find_topic(peer, topic, topic_id, snapshot=snapshot)
+    snapshot = await session.metadata.snapshot()
+    found = await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
     extents = await _read_sizes(session, snapshot, topic)
     measured = next(each for each in extents.topics if each.topic_id == found.topic_id)
     row = documents.topic(found) | _topic_sizes(found, measured)
@@ -133,7 +132,7 @@ async def create(
         int, typer.Option(min=-1, max=MAX_INT32, help="Partitions; -1: the cluster's default.")
     ] = -1,
     replication_factor: Annotated[
-        int, typer.Option(min=-1, max=MAX_REPLICAS, help="Replicas; -1: the default.")
+        int, typer.Option(min=-1, max=MAX_REPLICAS, help="Replicas; -1: the cluster's default.")
     ] = -1,
     config: Annotated[
         list[str] | None,
@@ -164,6 +163,7 @@ async def create(
         ),
     ] = None,
     validate_only: CheckOnly = False,
+    command_config: ConfigOption = None,
 ) -> Report:
     """Create a topic."""
     configs = dict(_pair("--config", text) for text in config or ())
@@ -174,34 +174,25 @@ async def create(
     if diskless_mode is not None:
         _imply(configs, "--diskless-mode", DISKLESS_ENABLE, "true")
         _imply(configs, "--diskless-mode", DISKLESS_MODE, diskless_mode)
-    peer = session.peer(Role.METADATA)
-    stub = ClusterMetadataServiceStub(peer.channel)
-    request = cluster_pb2.CreateTopicsRequest(
-        topics=[
-            cluster_pb2.NewTopic(
-                name=topic,
-                num_partitions=partitions,
-                replication_factor=replication_factor,
-                configs=configs,
-                topic_id=topic_id,
-            )
-        ],
-        validate_only=validate_only,
+    new = cluster_pb2.NewTopic(
+        name=topic,
+        num_partitions=partitions,
+        replication_factor=replication_factor,
+        configs=configs,
+        topic_id=topic_id,
     )
-    answer = await peer.ask(stub.CreateTopics, request, once=True)
-    report = _outcomes("Would be created" if validate_only else "Created", answer.results)
+    made = await create_topic(
+        session,
+        new,
+        validate_only=validate_only,
+        login=lambda: ClientSettings.read(file=command_config),
+    )
+    report = _outcomes("Would be created" if validate_only else "Created", [made.result])
+    report = _with_notices(report, made.notices)
     if topic_id is None or validate_only or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
-    state = await describe_recovery(peer)
-    audit = await read_audit(session, topic)
-    findings = list(audit.findings)
-    if state is not None and (
-        audit.partitions is None or not await await_newer_manifest(session, state)
-    ):
-        cause = f"the cluster manifest may not have {topic} yet, and a rebuild would leave it out"
-        findings.append(FindingCode.CHECK_SKIPPED.found(topic, cause, "keep a manager running"))
-    return with_audit(report, findings)
+    return with_audit(report, await audit_returned_topic(session, topic))
 
 
 @command(app, "delete")
@@ -214,13 +205,7 @@ async def delete(
     """Delete topics with their remote data."""
     if not yes:
         _confirm(f"Delete {', '.join(topics)} with all remote data?")
-    peer = session.peer(Role.METADATA)
-    stub = ClusterMetadataServiceStub(peer.channel)
-    for topic in topics:
-        await require_unambiguous(peer, topic, topic_id)
-    request = cluster_pb2.DeleteTopicsRequest(names=topics)
-    answer = await peer.ask(stub.DeleteTopics, request, once=True)
-    return _outcomes("Deleted", answer.results)
+    return _outcomes("Deleted", await delete_topics(session.metadata, topics, topic_id))
 
 
 @command(app, "alter")
@@ -266,38 +251,26 @@ async def alter(
         raise typer.BadParameter(
             "nothing to change; pass --set, --unset, --append, --subtract or --partitions"
         )
-    peer = session.peer(Role.METADATA)
-    await require_unambiguous(peer, topic, topic_id)
-    if partitions is None:
-        return await _set_configs(peer, topic, changes, validate_only)
-    if changes and not validate_only:
-        # Adding partitions cannot be undone, so validate the settings first.
-        await _set_configs(peer, topic, changes, validate_only=True)
-    extended = await _add_partitions(peer, topic, partitions, validate_only)
-    if extended.exit_code or not changes:
-        return extended
-    try:
-        changed = await _set_configs(peer, topic, changes, validate_only)
-    except AquiferError as error:
-        text = f"the partitions were added, the settings were not changed: {error.message}"
-        raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-    return Report(
-        document={**changed.document, **extended.document},
-        body=stacked(extended.body, changed.body),
-    )
-
-
-async def _set_configs(
-    peer: Peer, topic: str, changes: Sequence[cluster_pb2.ConfigChange], validate_only: bool
-) -> Report:
-    stub = ClusterMetadataServiceStub(peer.channel)
-    request = cluster_pb2.AlterConfigsRequest(
-        resource_type=cluster_pb2.CONFIG_RESOURCE_TYPE_TOPIC,
-        resource_name=topic,
+    done = await alter_topic(
+        session.metadata,
+        topic,
+        topic_id,
         changes=changes,
+        partitions=partitions,
         validate_only=validate_only,
     )
-    answer = await peer.ask(stub.AlterConfigs, request)
+    title = "Would be extended" if validate_only else "Extended"
+    parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
+    if done.settings is not None:
+        parts.append(_with_notices(_settings(topic, done.settings), done.notices))
+    return replace(
+        parts[0],
+        document=parts[-1].document | parts[0].document,
+        body=stacked(*(each.body for each in parts)),
+    )
+
+
+def _settings(topic: str, answer: cluster_pb2.AlterConfigsResponse) -> Report:
     row: Document = {"topic": topic, "configs": dict(sorted(answer.configs.items()))}
     columns = [Column(key="topic", header="TOPIC"), _CONFIGS]
     if answer.omitted_configs:
@@ -306,19 +279,20 @@ async def _set_configs(
     return Report(document=row, body=details("Settings", columns, row))
 
 
-async def _add_partitions(peer: Peer, topic: str, total: int, validate_only: bool) -> Report:
-    stub = ClusterMetadataServiceStub(peer.channel)
-    request = cluster_pb2.CreatePartitionsRequest(
-        topics=[cluster_pb2.NewPartitions(name=topic, total_count=total)],
-        validate_only=validate_only,
-    )
-    answer = await peer.ask(stub.CreatePartitions, request, once=True)
-    return _outcomes("Would be extended" if validate_only else "Extended", answer.results)
+def _with_notices(report: Report, notices: Sequence[str]) -> Report:
+    body = stacked(report.body, *notices)
+    return replace(report, document=report.document | _notices(notices), body=body)
+
+
+def _shape(result: cluster_pb2.TopicResult) -> Document:
+    known = documents.topic(result.topic) if result.HasField("topic") else {}
+    return {each.key: known[each.key] for each in _SHAPE if each.key in known}
 
 
 def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
-    rows = [documents.topic_outcome(result) for result in results]
+    rows = [documents.topic_outcome(result) | _shape(result) for result in results]
     done = [row for row in rows if not row["error_reason"]]
+    columns = [*_OUTCOME, *(each for each in _SHAPE if all(each.key in row for row in done))]
     errors = [
         f"{row['topic']}: {row['error']} ({row['error_reason']})"
         for row in rows
@@ -326,7 +300,7 @@ def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
     ]
     return Report(
         document={"topics": rows},
-        body=table(title, _OUTCOME, done) if done else stacked(),
+        body=table(title, columns, done) if done else stacked(),
         exit_code=int(bool(errors)),
         errors=errors,
     )

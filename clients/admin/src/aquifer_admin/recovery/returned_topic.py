@@ -1,0 +1,20 @@
+"""Checks a topic that was created again under its old id."""
+
+from aquifer_core.health.findings import Finding, FindingCode
+
+from aquifer_admin.health.audit import read_audit
+from aquifer_admin.recovery.cluster_restore import await_newer_manifest
+from aquifer_admin.services.connection import Session
+
+
+async def audit_returned_topic(session: Session, topic: str) -> list[Finding]:
+    """What it has lost, and whether the cluster manifest has it again."""
+    state = await session.metadata.recovery_state()
+    audit = await read_audit(session, topic)
+    findings = list(audit.findings)
+    if state is not None and (
+        audit.partitions is None or not await await_newer_manifest(session, state)
+    ):
+        cause = f"the cluster manifest may not have {topic} yet, and a rebuild would leave it out"
+        findings.append(FindingCode.CHECK_SKIPPED.found(topic, cause, "keep a manager running"))
+    return findings

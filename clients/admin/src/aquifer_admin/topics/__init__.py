@@ -1,0 +1,1 @@
+"""Creation and changes of topics."""

@@ -1,0 +1,42 @@
+"""A new topic has the same shape however it is created."""
+
+import re
+
+import psycopg
+from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.ids import KafkaUuid
+from fixtures.clients.kafka_clients import in_thread, produce
+from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
+
+
+async def test_the_highest_defaults_apply_through_every_door(node_cluster, metadata_dsn):
+    cluster, admin = node_cluster, AdminCommand(metadata=node_cluster.metadata_address)
+    await cluster.start(4, num_partitions="2", default_replication_factor="3")
+
+    async def by_kafka(name):
+        topic = {"name": name, "num_partitions": -1, "replication_factor": -1}
+        answer = await cluster.request(19, 7, topics=[topic | {"assignments": [], "configs": []}])
+        return answer.topics[0].num_partitions, answer.topics[0].replication_factor
+
+    async def by_command(*words):
+        [made] = (await admin.json("topics", "create", *words))["topics"]
+        return made["partition_count"], made["replication_factor"]
+
+    printed = (await admin.run("topics", "create", "command")).out
+    assert re.search(r"PARTITIONS +REPLICAS.*command +\S+ +2 +3 ", printed, re.S)
+    assert await by_kafka("kafka") == (2, 3)
+    await cluster.any.services.metadata.create_topics([NewTopic(name="grpc")])
+    await in_thread(lambda: produce(cluster.bootstrap, "automatic", [b"v"]))
+    listed = (await admin.json("topics", "list"))["topics"]
+    assert [(t["partition_count"], t["replication_factor"]) for t in listed] == [(2, 3)] * 4
+    assert await by_command("own", "--replication-factor=1") == (2, 1)
+    assert await by_command("back", f"--topic-id={KafkaUuid.random()}", "--validate-only") == (1, 3)
+
+    # Brokers of earlier releases register neither value.
+    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+        await connection.execute("UPDATE broker SET topic_defaults = '{}'")
+    await eventually(lambda: all(4 in each.view.brokers for each in cluster.nodes.values()))
+    assert await by_command("asked") == (2, 3)
+    cluster.nodes = dict(reversed(cluster.nodes.items()))
+    assert await by_kafka("on-broker-4") == (2, 3)
