@@ -8,10 +8,10 @@ import pytest
 import urllib3
 from aquifer_client import ClusterMetadataClient
 from aquifer_rpc.auth.identities import Role
+from aquifer_standalone.instructions import client_instructions
 from aquifer_standalone.kafka.cluster import KafkaCluster
 from aquifer_standalone.kafka.tools import KafkaTools
 from aquifer_standalone.programs import run_program
-from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import BUCKET
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic

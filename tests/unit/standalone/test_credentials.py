@@ -1,8 +1,8 @@
 import pytest
 from aquifer_rpc.auth.identities import Identities
 from aquifer_standalone.background import status
+from aquifer_standalone.instructions import client_instructions
 from aquifer_standalone.security.credentials import Credentials, is_secure
-from aquifer_standalone.security.instructions import client_instructions
 
 
 def test_credentials_are_private_and_survive_a_restart(tmp_path):

@@ -11,7 +11,7 @@ from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError, 
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.background import add_broker, stop_broker, up
 from aquifer_standalone.control import send_request, serving_requests
-from aquifer_standalone.layout import Layout, select_layout
+from aquifer_standalone.layout import Layout, Options, select_layout
 from aquifer_standalone.run import STATE_FILE
 from aquifer_standalone.supervisor import Supervisor
 
@@ -32,7 +32,7 @@ async def running(tmp_path):
     ("change", "named"),
     [
         ({"brokers": 2}, "--brokers=2"),
-        ({"otlp_endpoint": "http://traces:4317"}, "--otlp=http://traces:4317"),
+        ({"otlp": "http://traces:4317"}, "--otlp=http://traces:4317"),
         ({"coordinators": 0}, "--coordinators=0"),
         ({"stateless": True}, "--stateless"),
         ({"secure": True}, "--secure"),
@@ -44,10 +44,16 @@ async def test_up_does_not_ignore_options_of_a_running_cluster(
     tmp_path, running, state, change, named
 ):
     running(**state)
-    same = {"brokers": 1, "otlp_endpoint": None, "backends": Backends()}
-    assert up(tmp_path, **same) == up(tmp_path, **same | {"brokers": None}) == 0
-    with pytest.raises(PreconditionError, match=f"run `down`, then `up {named}`"):
-        up(tmp_path, **same | change)
+    for same in (Options(), Options(brokers=1, otlp="")):
+        assert up(tmp_path, Backends(), same) == 0
+    with pytest.raises(PreconditionError, match=f"then `aquifer-standalone up {named} --data "):
+        up(tmp_path, Backends(), Options(**change))
+
+
+async def test_up_names_the_options_that_undo_others(tmp_path, running):
+    running(options={"--stateless": True, "--no-console": True, "--otlp": "http://traces:4317"})
+    with pytest.raises(PreconditionError, match="up --no-stateless --otlp= --console"):
+        up(tmp_path, Backends(), Options(stateless=False, console=True, otlp=""))
 
 
 async def test_broker_commands_need_a_cluster_of_this_release(tmp_path, running):
@@ -76,7 +82,7 @@ async def test_requests_reach_a_folder_whose_path_is_too_long_for_a_socket(tmp_p
 
 
 def test_a_folder_keeps_its_ports_and_changed_brokers(tmp_path):
-    assert select_layout(tmp_path, 5, None) == Layout()
+    assert select_layout(tmp_path, Options(brokers=2)) == Layout(brokers=2)
     layout = Layout(
         port_offset=1000,
         brokers=4,
@@ -84,14 +90,32 @@ def test_a_folder_keeps_its_ports_and_changed_brokers(tmp_path):
         broker_overrides={4: {"broker.rack": "b"}},
     )
     layout.record(tmp_path)
-    assert select_layout(tmp_path, None, None) == select_layout(tmp_path, 3, None) == layout
-    assert select_layout(tmp_path, None, 0) == replace(layout, port_offset=0)
+    assert (
+        select_layout(tmp_path, Options()) == select_layout(tmp_path, Options(brokers=3)) == layout
+    )
+    assert select_layout(tmp_path, Options(port_offset=0)) == replace(layout, port_offset=0)
     with pytest.raises(InvalidConfigurationError, match=r"has the brokers \[1, 3, 4\]"):
-        select_layout(tmp_path, 4, None)
+        select_layout(tmp_path, Options(brokers=4))
+
+
+def test_an_omitted_option_means_what_the_folder_had(tmp_path):
+    first = {"coordinators": 0, "stateless": True, "otlp": "http://traces:4317", "console": False}
+    select_layout(tmp_path, Options(brokers=4, **first)).record(tmp_path)
+    assert select_layout(tmp_path, Options()) == Layout(brokers=4, **first)
+    undone = Options(coordinators=1, stateless=False, otlp="", console=True)
+    assert select_layout(tmp_path, undone) == Layout(brokers=4)
+
+
+def test_a_lower_count_stops_brokers_and_a_higher_one_brings_them_back(tmp_path):
+    Layout(brokers=3).record(tmp_path)
+    fewer = select_layout(tmp_path, Options(brokers=1))
+    assert fewer == Layout(brokers=3, stopped_brokers=(2, 3))
+    fewer.record(tmp_path)
+    assert select_layout(tmp_path, Options(brokers=4)) == Layout(brokers=4)
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"port_offset": "1"}'])
 def test_a_damaged_layout_is_not_taken_for_a_new_folder(tmp_path, text):
     (tmp_path / "layout.json").write_text(text)
     with pytest.raises(InvalidConfigurationError, match=r"layout\.json is invalid"):
-        select_layout(tmp_path, None, None)
+        select_layout(tmp_path, Options())

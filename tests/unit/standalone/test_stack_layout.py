@@ -7,6 +7,7 @@ import pytest
 from aquifer_broker.config.properties import load_properties
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_standalone.backends import Backends, Database, Store
+from aquifer_standalone.layout import Layout, Options, select_layout
 from aquifer_standalone.ports import release_all
 from aquifer_standalone.run import describe
 from aquifer_standalone.stack import STATELESS, Stack, StackSettings
@@ -84,3 +85,41 @@ def test_the_console_views_its_own_cluster_whatever_the_shell_has_set(build, sec
     token = environment["AQUIFER_ADMIN_TOKEN_FILE"]
     assert token == (str(stack.credentials.token_file("viewer")) if secure else "")
     assert describe(stack)["console"] == f"http://{stack.address('console')}"
+
+
+def test_storage_starts_after_the_metadata_service(build):
+    assert "metadata" in build().supervisor.child("storage").spec.depends_on
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"brokers": 4, "coordinators": 2}, {"brokers": 4, "coordinators": 2}),
+        ({"brokers": 0}, {"brokers": 0}),
+        ({"coordinators": 0}, {"coordinators": 0}),
+        ({"broker": STATELESS}, {"stateless": True}),
+        ({"otlp_endpoint": "http://127.0.0.1:4317"}, {"otlp": "http://127.0.0.1:4317"}),
+        ({"console": True, "otlp_endpoint": Layout().collector}, {"console": True}),
+    ],
+)
+def test_the_options_of_an_earlier_release_are_derived(build, tmp_path, settings, expected):
+    leave_logs(build(**settings))
+    (tmp_path / "layout.json").write_text(
+        '{"port_offset": 0, "brokers": null, "stopped_brokers": [], "broker_overrides": {}}'
+    )
+    assert select_layout(tmp_path, Options()) == Layout(
+        **{"brokers": 1, "console": False} | expected
+    )
+
+
+def test_a_folder_without_a_layout_keeps_the_brokers_that_have_run(build, tmp_path):
+    stack = build(brokers=4, metadata_topic=True, otlp_endpoint="http://127.0.0.1:40123")
+    assert select_layout(tmp_path, Options()) == Layout()
+    leave_logs(stack)
+    assert select_layout(tmp_path, Options()) == Layout(brokers=4, metadata_topic=True)
+
+
+def leave_logs(stack):
+    for each in stack.supervisor.status():
+        each.log_file.parent.mkdir(exist_ok=True)
+        each.log_file.touch()

@@ -15,10 +15,9 @@ from rich.table import Column, Table
 
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.control import Message, send_request
-from aquifer_standalone.layout import select_layout
+from aquifer_standalone.instructions import command_on, connection_instructions, restart_advice
+from aquifer_standalone.layout import Options, select_layout
 from aquifer_standalone.run import STATE_FILE
-from aquifer_standalone.security.credentials import Credentials
-from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import STATELESS
 from aquifer_standalone.supervisor import supervisor_pid
 
@@ -27,41 +26,31 @@ STOP_S = 180.0
 """How long `down` waits; longer than all parts may take sequentially."""
 _POLL_S = 0.1
 _TAIL_LINES = 15
+_OPPOSITES = {"--stateless": "--no-stateless", "--no-console": "--console"}
 
 _console = EscapingConsole(markup=False)
 
 
-def up(
-    data_dir: Path,
-    brokers: int | None,
-    otlp_endpoint: str | None,
-    backends: Backends,
-    *,
-    secure: bool = False,
-    coordinators: int | None = None,
-    stateless: bool = False,
-    port_offset: int | None = None,
-    console: bool = True,
-) -> int:
+def up(data_dir: Path, backends: Backends, options: Options) -> int:
     """Starts everything unless it runs already, and prints where clients connect.
 
     Raises:
         UnavailableError: it did not become ready; the text has the end of its log.
         PreconditionError: it is running, but not as an option asks for.
     """
-    options = {
-        "--brokers": brokers,
-        "--coordinators": coordinators,
-        "--stateless": stateless or None,
-        "--secure": secure or None,
-        "--otlp": otlp_endpoint or None,
-        "--port-offset": port_offset,
-        "--no-console": not console or None,
+    flags = {
+        "--brokers": options.brokers,
+        "--coordinators": options.coordinators,
+        "--stateless": options.stateless,
+        "--secure": options.secure,
+        "--otlp": options.otlp,
+        "--port-offset": options.port_offset,
+        "--no-console": None if options.console is None else not options.console,
     }
-    given = {name: value for name, value in options.items() if value is not None}
+    given = {name: value for name, value in flags.items() if value is not None}
     state = _running(data_dir)
     if state is None:
-        select_layout(data_dir, brokers, port_offset)
+        select_layout(data_dir, options)
         data_dir.mkdir(parents=True, exist_ok=True)
         (data_dir / STATE_FILE).unlink(missing_ok=True)
         log_file = data_dir / "standalone.log"
@@ -88,7 +77,8 @@ def add_broker(data_dir: Path, *, rack: str | None = None, stateless: bool = Fal
 def stop_broker(data_dir: Path, number: int) -> int:
     """Stops a broker until `start_broker`, also across starts of the folder."""
     _request(data_dir, action="stop", broker=number)
-    _console.out_lines(f"broker {number} is stopped; `start-broker {number}` brings it back")
+    start = command_on(data_dir, "start-broker", str(number))
+    _console.out_lines(f"broker {number} is stopped; `{start}` brings it back")
     return 0
 
 
@@ -128,22 +118,22 @@ def status(data_dir: Path) -> int:
             f"still starting on {data_dir}" if starting else f"nothing is running on {data_dir}"
         )
         return 1
-    options = state.pop("options", {})
+    instructions = connection_instructions(data_dir, state)
+    state.pop("options", None)
     table = Table("", Column(overflow="fold"), title="Aquifer is up", show_header=False)
     for name, value in state.items():
         table.add_row(name.replace("_", "."), str(value))
     _console.print(table)
-    if options.get("--port-offset"):
-        _console.out_lines("# Points the aquifer command at this cluster")
-        for name in filter(state.__contains__, ("metadata", "manager", "storage")):
-            _console.out_lines(f"export AQUIFER_ADMIN_{name.upper()}={state[name]}")
-    if "credentials" in state:
-        _console.out_lines(client_instructions(Credentials(data_dir), state["bootstrap_servers"]))
+    for line in instructions:
+        _console.out_lines(line)
     return 0
 
 
 def _words(options: dict[str, Any]) -> list[str]:
-    return [name if value is True else f"{name}={value}" for name, value in options.items()]
+    return [
+        (name if value else _OPPOSITES[name]) if isinstance(value, bool) else f"{name}={value}"
+        for name, value in options.items()
+    ]
 
 
 def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
@@ -153,11 +143,12 @@ def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any])
         "--brokers": servers.count(":"),
         "--secure": "credentials" in state,
     }
+    running["--otlp"] = running.get("--otlp") or ""
     other = {name: value for name, value in given.items() if running.get(name) != value}
     if not other:
         return
     wanted = " ".join(_words(other))
-    remedy = f"run `down`, then `up {wanted}`"
+    remedy = restart_advice(data_dir, *_words(other))
     if other.keys() == {"--brokers"}:
         remedy += ", or use `add-broker` and `stop-broker`"
     raise PreconditionError(f"{data_dir} is already running, without {wanted}; {remedy}")
@@ -166,7 +157,7 @@ def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any])
 def _request(data_dir: Path, **request: Any) -> Message:
     if _running(data_dir) is None:
         raise PreconditionError(
-            f"nothing is running on {data_dir}; run `up` first, or name the folder with --data"
+            f"nothing is running on {data_dir}; run `{command_on(data_dir, 'up')}` first, or name the folder with --data"
         )
     return send_request(data_dir, request)
 

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
+from aquifer_standalone.instructions import restart_advice
+
 Message = dict[str, Any]
 
 # Socket paths are limited to about 100 bytes, so both sides use the bare name from inside the folder.
@@ -66,7 +68,7 @@ def send_request(data_dir: Path, request: Message) -> Message:
                 connection.connect(_SOCKET)
         except (FileNotFoundError, ConnectionRefusedError):
             raise PreconditionError(
-                f"the cluster on {data_dir} was started by an older release; run `down`, then `up`"
+                f"the cluster on {data_dir} was started by an older release; {restart_advice(data_dir)}"
             ) from None
         connection.sendall(json.dumps(request).encode() + b"\n")
         line = b""

@@ -1,63 +1,108 @@
-"""What a data folder remembers from one start to the next: its ports, and brokers that were added or stopped."""
+"""What a data folder remembers from one start to the next, apart from its backends and credentials."""
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from aquifer_broker.config.properties import load_properties
 from aquifer_core.config.text import decode_edited_text
+from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_standalone.kept_text import replace_private
+from aquifer_standalone.ports import LOOPBACK
+from aquifer_standalone.stack import stable_port
 
-DEFAULT_BROKERS: Final = 3
 _FILE: Final = "layout.json"
+_STATELESS: Final = "broker.stateless"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The options of `up` and `run`. None means what the folder had."""
+
+    brokers: int | None = None
+    coordinators: int | None = None
+    stateless: bool | None = None
+    secure: bool | None = None
+    otlp: str | None = None
+    port_offset: int | None = None
+    console: bool | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """The attributes mean what those of `StackSettings` do. `brokers` is None until one is added or stopped."""
+    """The attributes mean what those of `StackSettings` and `Options` do. The defaults are a new folder's."""
 
     port_offset: int = 0
-    brokers: int | None = None
+    brokers: int = 3
     stopped_brokers: tuple[int, ...] = ()
     broker_overrides: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
+    coordinators: int = 1
+    stateless: bool = False
+    otlp: str = ""
+    console: bool = True
+    metadata_topic: bool = False
+
+    @property
+    def collector(self) -> str:
+        """The endpoint of the console's trace collector."""
+        return f"http://{LOOPBACK}:{stable_port('collector', self.port_offset)}"
 
     def record(self, data_dir: Path) -> None:
         """Stores it atomically."""
         replace_private(data_dir / _FILE, json.dumps(asdict(self), indent=2) + "\n")
 
 
-def select_layout(data_dir: Path, brokers: int | None, port_offset: int | None) -> Layout:
-    """The folder's layout with the command line's options; None means what the folder used before.
+def select_layout(data_dir: Path, options: Options) -> Layout:
+    """The folder's layout, changed by the options that are given.
 
     Raises:
         InvalidConfigurationError: the file is invalid, or `brokers` contradicts it.
     """
-    layout = _recorded(data_dir)
-    if layout.brokers is not None and brokers is not None:
-        running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
-        if brokers != len(running):
-            raise InvalidConfigurationError(
-                f"{data_dir} has the brokers {running}; omit --brokers, then change them with"
-                " `add-broker`, `stop-broker` and `start-broker`"
-            )
-    return layout if port_offset is None else replace(layout, port_offset=port_offset)
+    had = _recorded(data_dir)
+    if "coordinators" not in had:
+        had = _derived(data_dir, had) | had
+    given = {name: value for name, value in asdict(options).items() if value is not None}
+    given.pop("secure", None)
+    if "brokers" in had and "brokers" in given:
+        count = given.pop("brokers")
+        return _with_running(Layout(**had | given), count, data_dir)
+    return Layout(**had | given)
 
 
-def _recorded(data_dir: Path) -> Layout:
+def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
+    """Brokers above `count` may hold replicas, so they stay, stopped."""
+    running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
+    if count == len(running):
+        return layout
+    if max(running, default=0) != len(running):
+        raise InvalidConfigurationError(
+            f"{data_dir} has the brokers {running}; omit --brokers, then change them with"
+            " `add-broker`, `stop-broker` and `start-broker`"
+        )
+    total = max(count, layout.brokers)
+    return replace(layout, brokers=total, stopped_brokers=tuple(range(count + 1, total + 1)))
+
+
+def _recorded(data_dir: Path) -> dict[str, Any]:
+    """The attributes of `Layout` in the file."""
     file = data_dir / _FILE
     try:
         values = json.loads(decode_edited_text(file.read_bytes()))
-        return Layout(
-            port_offset=_number(values["port_offset"]),
-            brokers=None if values["brokers"] is None else _number(values["brokers"]),
-            stopped_brokers=tuple(map(_number, values["stopped_brokers"])),
-            broker_overrides={int(n): dict(each) for n, each in values["broker_overrides"].items()},
-        )
+        values["stopped_brokers"] = tuple(_checked(n, int) for n in values["stopped_brokers"])
+        overrides = values["broker_overrides"].items()
+        values["broker_overrides"] = {int(n): dict(each) for n, each in overrides}
+        return {
+            name: _checked(values[name], type(default))
+            for name, default in asdict(Layout()).items()
+            if values.get(name) is not None
+        }
     except FileNotFoundError:
-        return Layout()
+        return {}
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidConfigurationError(
             f"{file} is invalid; delete it, and pass the folder's --port-offset and its highest"
@@ -65,7 +110,40 @@ def _recorded(data_dir: Path) -> Layout:
         ) from error
 
 
-def _number(value: object) -> int:
-    if not isinstance(value, int) or value < 0:
+def _checked(value: object, kind: type) -> object:
+    if type(value) is not kind or (isinstance(value, int) and value < 0):
         raise ValueError(value)
     return value
+
+
+def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
+    """The attributes of `Layout` that the files of a demo or of an earlier release show."""
+    logs, layout = data_dir / "logs", Layout(**recorded)
+    # A start that fails early leaves properties too.
+    if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):
+        return {}
+    brokers = _numbered(data_dir, "broker", "properties")
+    found: dict[str, Any] = {"brokers": max(brokers, default=0)}
+    if coordinators := _numbered(logs, "coordinator", "log"):
+        found["coordinators"] = max(coordinators)
+    # Releases without the file had no console, and at first no coordinator.
+    if recorded and (logs / "metadata.log").exists():
+        found["console"] = (logs / "console.log").exists()
+        if brokers and not (logs / "coordinator.log").exists():
+            found["coordinators"] = 0
+    plain = [n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})]
+    if plain:
+        # The file of a stopped broker may be from an earlier start.
+        properties = load_properties(brokers[min(plain, key=layout.stopped_brokers.__contains__)])
+        found["stateless"] = is_true(properties, _STATELESS)
+        found["metadata_topic"] = "remote.log.metadata.manager.class.name" not in properties
+        endpoint = properties.get("aquifer.telemetry.endpoint", "")
+        # A demo's collector had some free port.
+        if endpoint != layout.collector and (recorded or LOOPBACK not in endpoint):
+            found["otlp"] = endpoint
+    return found
+
+
+def _numbered(folder: Path, name: str, suffix: str) -> dict[int, Path]:
+    pattern = re.compile(rf"{name}-(\d+)\.{suffix}")
+    return {int(n[1]): each for each in folder.glob("*") if (n := pattern.fullmatch(each.name))}

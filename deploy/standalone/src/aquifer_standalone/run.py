@@ -15,60 +15,46 @@ from aquifer_core.errors import InvalidRequestError
 
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.control import Message, serving_requests
-from aquifer_standalone.layout import DEFAULT_BROKERS, Layout, select_layout
-from aquifer_standalone.ports import LOOPBACK
+from aquifer_standalone.instructions import connection_instructions, restart_advice
+from aquifer_standalone.layout import Layout, Options, select_layout
 from aquifer_standalone.security.credentials import is_secure
-from aquifer_standalone.security.instructions import client_instructions
 from aquifer_standalone.stack import STATELESS, Stack, StackSettings, stable_port
 from aquifer_standalone.trace_collector import TraceCollector
 
 STATE_FILE = "standalone.json"
 
 
-async def run_until_signal(
-    data_dir: Path,
-    brokers: int | None,
-    otlp_endpoint: str | None,
-    backends: Backends,
-    *,
-    secure: bool = False,
-    coordinators: int | None = None,
-    stateless: bool = False,
-    port_offset: int | None = None,
-    console: bool = True,
-) -> int:
-    """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything.
-
-    An option that is None has the folder's value, or its default.
-    """
-    layout = select_layout(data_dir, brokers, port_offset)
-    collects = console and not otlp_endpoint
-    collector = f"http://{LOOPBACK}:{stable_port('collector', layout.port_offset)}"
+async def run_until_signal(data_dir: Path, backends: Backends, options: Options) -> int:
+    """Starts everything on the ports of the README, serves until SIGTERM or SIGINT, stops everything."""
+    layout = select_layout(data_dir, options)
+    collects = layout.console and not layout.otlp
     settings = StackSettings(
         data_dir=data_dir,
-        brokers=layout.brokers or (DEFAULT_BROKERS if brokers is None else brokers),
+        brokers=layout.brokers,
         stopped_brokers=layout.stopped_brokers,
-        coordinators=1 if coordinators is None else coordinators,
-        broker=STATELESS if stateless else {},
+        coordinators=layout.coordinators,
+        broker=STATELESS if layout.stateless else {},
         broker_overrides=layout.broker_overrides,
+        metadata_topic=layout.metadata_topic,
         stable_ports=True,
         port_offset=layout.port_offset,
-        console=console,
-        otlp_endpoint=collector if collects else otlp_endpoint,
+        console=layout.console,
+        otlp_endpoint=layout.collector if collects else layout.otlp or None,
         console_shows_traces=collects,
         backends=backends,
-        secure=secure or is_secure(data_dir),
+        secure=options.secure or is_secure(data_dir),
     )
     stack = Stack(settings)
 
     def on_ready() -> dict[str, Any]:
         backends.record(data_dir)
         layout.record(data_dir)
-        if stack.credentials:
-            print(client_instructions(stack.credentials, stack.bootstrap), flush=True)  # noqa: T201
-        if console:
+        state = describe(stack)
+        for line in connection_instructions(data_dir, state):
+            print(line, flush=True)  # noqa: T201
+        if layout.console:
             print(f"The console is at http://{stack.address('console')}", flush=True)  # noqa: T201
-        return describe(stack)
+        return state
 
     return await serve_until_signal(_running(stack, layout), data_dir / STATE_FILE, on_ready)
 
@@ -105,7 +91,7 @@ class BrokerRequests:
                 await self._switch(number, on=action == "start")
             case _:
                 raise InvalidRequestError(
-                    "the cluster is of another release; run `down`, then `up`"
+                    f"the cluster is of another release; {restart_advice(stack.settings.data_dir)}"
                 )
         self._layout = replace(
             self._layout,

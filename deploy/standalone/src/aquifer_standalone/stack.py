@@ -372,7 +372,9 @@ class Stack:
             ),
             self._service_spec("metadata", ("postgres",), self._metadata_environment()),
             *([self._emulator.spec()] if self._emulator else []),
-            self._service_spec("storage", ("s3", "emulator"), self._storage_environment()),
+            self._service_spec(
+                "storage", ("s3", "emulator", "metadata"), self._storage_environment()
+            ),
         ]
         if self.settings.brokers:
             needs = ("metadata", "storage")

@@ -138,7 +138,9 @@ async def _show_segments(suite: Stack) -> bool:
 
 async def _aquifer(*arguments: str, quiet: bool = False) -> bool:
     if not quiet:
-        console.print(f"$ aquifer {shlex.join(arguments)}", style="bold", markup=False)
+        console.print(
+            f"$ aquifer {shlex.join(arguments)}", style="bold", markup=False, soft_wrap=True
+        )
     ended = await run_program(
         (sys.executable, "-m", "aquifer_admin", *arguments), timeout_s=_COMMAND_S
     )

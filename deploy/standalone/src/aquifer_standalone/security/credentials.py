@@ -133,8 +133,10 @@ class Credentials:
         write_private(self.plugin_file, format_properties(self.plugin_properties()).decode())
         # Without addresses: the command asks the metadata service which brokers are running.
         write_private(self.command_file, format_properties(self.librdkafka()).decode())
+        # Distributions' kcat may have a librdkafka before 2.6.1, whose SCRAM nonce is invalid.
+        plain = servers | self.librdkafka() | {"sasl.mechanism": "PLAIN"}
         # librdkafka's tools do not read Java's escapes.
-        lines = (f"{key}={value}\n" for key, value in (servers | self.librdkafka()).items())
+        lines = (f"{key}={value}\n" for key, value in plain.items())
         write_private(self.librdkafka_file, "".join(lines))
 
     def service_environment(self, name: str) -> dict[str, str]:

@@ -1,0 +1,53 @@
+"""The commands that are printed for users to paste."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from aquifer_core.text.escaping import shell_word
+from aquifer_rpc.auth.identities import Role
+
+from aquifer_standalone.security.credentials import Credentials
+
+
+def command_on(data_dir: Path, *words: str) -> str:
+    """An `aquifer-standalone` command for this folder."""
+    folder = () if data_dir == Path("data") else ("--data", str(data_dir.absolute()))
+    return " ".join(map(shell_word, ("aquifer-standalone", *words, *folder)))
+
+
+def restart_advice(data_dir: Path, *options: str) -> str:
+    """How to restart the folder's cluster."""
+    return f"run `{command_on(data_dir, 'down')}`, then `{command_on(data_dir, 'up', *options)}`"
+
+
+def connection_instructions(data_dir: Path, state: Mapping[str, Any]) -> list[str]:
+    """The lines that a shell needs to reach the cluster of a state file; none for the defaults."""
+    lines = []
+    if state.get("options", {}).get("--port-offset"):
+        lines.append("# Points the aquifer command at this cluster")
+        services = filter(state.__contains__, ("metadata", "manager", "storage"))
+        lines += [f"export AQUIFER_ADMIN_{name.upper()}={state[name]}" for name in services]
+    if "credentials" in state:
+        lines += client_instructions(Credentials(data_dir), state["bootstrap_servers"]).split("\n")
+    return lines
+
+
+def client_instructions(credentials: Credentials, bootstrap: str) -> str:
+    """Shell commands to paste. They name the files with the secrets, because output often ends up in logs."""
+    lines = [
+        "# The aquifer command, as operator (viewer.token is read-only, and signs in to the console)"
+    ]
+    variables = credentials.cli_environment(Role.OPERATOR)
+    lines += [f"export {name}={shell_word(value)}" for name, value in variables.items()]
+    if bootstrap:
+        java = shell_word(str(credentials.java_client_file))
+        lines += [
+            "# Kafka clients, as super user admin over SASL_SSL",
+            f"kafka-topics.sh --bootstrap-server {bootstrap} --command-config {java} --list",
+            f"kcat -F {shell_word(str(credentials.librdkafka_file))} -L",
+        ]
+    lines.append(
+        f"# Apache Kafka with the plugin: append {shell_word(str(credentials.plugin_file))} to server.properties"
+    )
+    return "\n".join(lines)
