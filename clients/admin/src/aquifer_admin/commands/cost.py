@@ -194,7 +194,9 @@ def _estimated(estimate: Estimate) -> Document:
 
 def _limit(limit: Limit | None) -> Document | None:
     """Unlimited is -1, as in the configs."""
-    return limit and {key: -1 if math.isinf(each) else each for key, each in asdict(limit).items()}
+    if limit is None:
+        return None
+    return {key: -1 if math.isinf(each) else each for key, each in asdict(limit).items()}
 
 
 def _bill(bill: Bill | None) -> Document | None:

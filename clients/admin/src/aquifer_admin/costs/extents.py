@@ -46,11 +46,6 @@ class Extent(NamedTuple):
     next_offset: int
     size_bytes: int | None
 
-    @property
-    def end_offset(self) -> int:
-        """The former name of `next_offset`."""
-        return self.next_offset
-
 
 class Growth(NamedTuple):
     """What a partition has gained since the timestamp of one of its oldest records."""
