@@ -66,7 +66,7 @@ ESSENTIAL = {
             "advertised.listeners", "PLAINTEXT://broker-1:9092", "Where Kafka clients reach it."
         ),
         Essential("aquifer.metadata.endpoints", "metadata:7200", "The metadata replicas."),
-        Essential("default.replication.factor", "3", "For topics created by Kafka clients."),
+        Essential("default.replication.factor", "3", "For every new topic."),
         Essential("min.insync.replicas", "2", "See [replication](../operate/replication.md)."),
     ),
     "broker, for tiered and diskless topics": (
