@@ -6,43 +6,23 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, USE_TOPIC
-from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from rich.progress import Progress
 
-from aquifer_admin.cluster.lookup import read_snapshot
 from aquifer_admin.health.audit import audit_database
-from aquifer_admin.metadata_topic.highest import peaks_of_gone
-from aquifer_admin.metadata_topic.moving import (
-    Action,
-    Move,
-    PartitionKey,
-    ReplayedMetadata,
-    fold,
-    merged,
-    partition_key,
-    plan,
+from aquifer_admin.metadata_topic.apache_kafka import (
+    broker_node_addresses,
+    export_segments,
+    import_segments,
 )
-from aquifer_admin.metadata_topic.safety import (
-    COPYING_IS_ON,
-    read_local_starts,
-    unsafe_to_import,
-    unsafe_to_switch,
-)
-from aquifer_admin.metadata_topic.service import (
-    deleted_segments,
-    higher_peaks,
-    known_segments,
-    write_moves,
-)
+from aquifer_admin.metadata_topic.moving import Action, Move, PartitionKey
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.documents import Document
-from aquifer_admin.services.blocking import in_thread
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.terminal.bounds import MAX_REPLICAS
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import with_audit
-from aquifer_admin.terminal.render import Column, Report, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 
 if TYPE_CHECKING:
     from aquifer_admin.metadata_topic.node_cluster import ClusterMove
@@ -107,36 +87,15 @@ async def import_topic(
     records it. Segments below the log start offset are refused, because Kafka would delete them.
     Exits with 1 if a segment is refused; the others are still imported.
     """
-    peer = session.peer(Role.METADATA)
+    metadata = session.metadata
     kafka = _topic(session, bootstrap_server, kafka_property)
-    if nodes := await _node_cluster(session, kafka, kafka_property, topic, {}):
+    if nodes := await _node_cluster(metadata, kafka, topic, {}):
         report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
-        return with_audit(report, await audit_database(peer, "") if write else [])
-    partitions = await in_thread(kafka.user_partitions)
-    # Before the topic is read, so that a segment that expires meanwhile is not refused.
-    log_starts = await in_thread(
-        kafka.log_starts, [each for each in partitions if topic in (None, each[0])]
-    )
-    with progress_by_count() as progress:
-        read = _of_topic(await _read(kafka, progress), topic)
-        wanted = read.segments
-        present = await known_segments(peer, {partition_key(each) for each in wanted.values()})
-        unknown = [each for key, each in wanted.items() if key not in present]
-        present |= await deleted_segments(peer, unknown)
-        unsafe = unsafe_to_import(
-            {key: each for key, each in wanted.items() if key not in present}, log_starts
-        )
-        existing = {each[1:] for each in partitions}
-        gone = [each for each in peaks_of_gone(wanted, read.finished) if each.key[:2] in existing]
-        peaks = await higher_peaks(peer, gone)
-        planned = plan(
-            {key: each for key, each in wanted.items() if key not in unsafe}, present, peaks
-        )
-        bar = progress.add_task("writing metadata", total=_count(planned))
-        refused = await write_moves(peer, planned, lambda: progress.advance(bar)) if write else {}
-    refused |= {key[2]: text for key, text in unsafe.items()}
-    report = _report("import", _rows(planned), written=write, refused=refused)
-    return with_audit(report, await audit_database(peer, topic or "") if write else [])
+        return with_audit(report, await audit_database(metadata, "") if write else [])
+    with progress_by_count() as bars:
+        imported = await import_segments(metadata, kafka, topic, as_bars(bars), write=write)
+    report = _report("import", _rows(imported.moves), written=write, refused=imported.refused)
+    return with_audit(report, await audit_database(metadata, topic or "") if write else [])
 
 
 async def export_topic(
@@ -168,51 +127,35 @@ async def export_topic(
     Apache Kafka: with --apply, exits with 1 if a switch to Kafka's manager could lose records, because
     a tiered topic lacks remote.log.copy.disable=true or a tiered offset has no segment.
     """
-    peer = session.peer(Role.METADATA)
+    metadata = session.metadata
     kafka = _topic(session, bootstrap_server, kafka_property)
     settings = {
         "name": metadata_topic,
         "num.partitions": partitions,
         "replication.factor": replication_factor,
     }
-    if nodes := await _node_cluster(session, kafka, kafka_property, topic, settings):
+    if nodes := await _node_cluster(metadata, kafka, topic, settings):
         return _move_report("export", await nodes.to_topic(write=write), written=write)
     if (metadata_topic, partitions) != (None, None):
         raise typer.BadParameter("--metadata-topic and --partitions apply only to broker nodes")
-    if write:
-        await in_thread(kafka.make, replication_factor)
-    existing = await in_thread(kafka.user_partitions, topic)
-    # Before the segments are read, so that these are final for a topic whose copying is off.
-    is_copying = await in_thread(kafka.tiered_topics, {each[0] for each in existing})
-    with progress_by_count() as progress:
-        wanted = await known_segments(peer, existing)
-        present = _of_topic(await _read_if_made(kafka, progress), topic).segments
-        gone = [each for key, each in present.items() if key not in wanted]
-        wanted |= await deleted_segments(peer, gone)
-        planned = plan(wanted, present)
-        if write:
-            moves = [each for moves in planned.values() for each in moves]
-            records = [record for move in moves for record in move.records()]
-            bar = progress.add_task("writing records", total=len(records))
-            await in_thread(
-                kafka.write, records, lambda number: progress.update(bar, completed=number)
-            )
-    paused = [each for each in existing if is_copying.get(each[0]) is False]
-    client = _properties(kafka_property) | {"bootstrap.servers": bootstrap_server}
-    local_starts = await read_local_starts(client, paused, session.options.timeout_s)
-    log_starts = await in_thread(kafka.log_starts, paused)
-    gaps = unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
-    unsafe = [(name, COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
-    unsafe += [(where[0], text) for where, text in gaps.items()]
+    with progress_by_count() as bars:
+        exported = await export_segments(
+            metadata,
+            kafka,
+            topic,
+            as_bars(bars),
+            replication_factor=replication_factor,
+            write=write,
+        )
     notes = []
     if topic is not None:
         notes.append("Only this topic was checked; export all topics before you switch a broker.")
-    if local_starts is None:
+    if not exported.compared_local_logs:
         notes.append(
             "These connection settings do not allow a comparison with the brokers' local logs;"
             " check that their PartitionsIncomplete metric is 0 before you switch one."
         )
-    return _export_report(_rows(planned), unsafe, notes, written=write)
+    return _export_report(_rows(exported.moves), exported.unsafe, notes, written=write)
 
 
 def _export_report(
@@ -245,34 +188,18 @@ def _properties(properties: Sequence[str] | None) -> dict[str, str]:
 
 
 async def _node_cluster(
-    session: Session,
-    kafka: MetadataTopic,
-    client: Sequence[str] | None,
-    topic: str | None,
-    settings: Mapping[str, object],
+    metadata: Metadata, kafka: MetadataTopic, topic: str | None, settings: Mapping[str, object]
 ) -> "ClusterMove | None":
     """None if the brokers are not this metadata service's broker nodes."""
-    peer = session.peer(Role.METADATA)
-    cluster_id, addresses = await in_thread(kafka.describe_cluster)
-    snapshot = await read_snapshot(peer)
-    # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
-    known = {f"{each.host}:{each.port}" for node in snapshot.brokers for each in node.endpoints}
-    if cluster_id != snapshot.cluster_id or known.isdisjoint(addresses):
+    if not (addresses := await broker_node_addresses(metadata, kafka)):
         return None
     if topic is not None:
         raise typer.BadParameter("broker nodes move all topics together", param_hint="--topic")
     # Imported on use: kio and aiokafka would slow down the start of every command.
     from aquifer_admin.metadata_topic.node_cluster import ClusterMove  # noqa: PLC0415
 
-    given = _properties(client) | {"bootstrap.servers": ",".join(addresses)}
-    return ClusterMove(
-        peer,
-        {
-            "consume.wait.ms": str(max(1, round(session.options.timeout_s * 1000))),
-            **{f"common.client.{key}": value for key, value in given.items()},
-            **{f"topic.{key}": str(value) for key, value in settings.items() if value is not None},
-        },
-    )
+    client = {**kafka.properties, "bootstrap.servers": ",".join(addresses)}
+    return ClusterMove(metadata, client, settings)
 
 
 def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: bool) -> Report:
@@ -284,32 +211,6 @@ def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: 
     remedy = USE_TOPIC if verb == "export" else USE_POSTGRESQL
     step = f"{'Now' if written else 'Afterwards'} {remedy}, then restart the brokers and managers."
     return Report(document=report.document, body=stacked(report.body, step))
-
-
-async def _read(kafka: MetadataTopic, progress: Progress) -> ReplayedMetadata:
-    bar = progress.add_task("reading the topic", total=None)
-    records = await in_thread(kafka.read, lambda count: progress.update(bar, completed=count))
-    return fold(records)
-
-
-async def _read_if_made(kafka: MetadataTopic, progress: Progress) -> ReplayedMetadata:
-    try:
-        return await _read(kafka, progress)
-    except RemoteResourceNotFoundError:
-        return ReplayedMetadata(segments={}, finished=set())
-
-
-def _of_topic(read: ReplayedMetadata, topic: str | None) -> ReplayedMetadata:
-    segments = {
-        key: each
-        for key, each in read.segments.items()
-        if topic in (None, each.segment_id.topic_id_partition.topic)
-    }
-    return ReplayedMetadata(segments=segments, finished=read.finished & segments.keys())
-
-
-def _count(planned: Mapping[PartitionKey, Sequence[Move]]) -> int:
-    return sum(move.action is not Action.KNOWN for moves in planned.values() for move in moves)
 
 
 def _report(

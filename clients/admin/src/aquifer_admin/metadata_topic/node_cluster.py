@@ -5,13 +5,10 @@ The source is closed to writes, copied and counted, and only then is the cluster
 
 import asyncio
 from collections.abc import Mapping
-from functools import partial
 
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as record_pb
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as pb
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
-from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.partition_view import PAGE_SIZE, PartitionView
@@ -27,23 +24,30 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.cluster_convert import new_topic_to_pb
 
-from aquifer_admin.cluster.lookup import partitions_of, read_segments, read_snapshot
+from aquifer_admin.cluster.lookup import partitions_of, read_segments
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
 
 
 class ClusterMove:
     """Both directions return the number of segments to move by partition."""
 
-    def __init__(self, peer: Peer, properties: Mapping[str, str]) -> None:
-        """`properties` are those of the topic-based manager."""
-        self._peer = peer
-        self._config = TopicManagerConfig.parse(properties)
-        self._service = MetadataTopicServiceStub(peer.channel)
+    def __init__(
+        self, metadata: Metadata, client: Mapping[str, str], topic: Mapping[str, object]
+    ) -> None:
+        """`client` has librdkafka properties, and `topic` the topic-based manager's `topic.*` settings; None is the default."""
+        self._metadata = metadata
+        self._config = TopicManagerConfig.parse(
+            {
+                "consume.wait.ms": str(max(1, round(metadata.timeout_s * 1000))),
+                **{f"common.client.{key}": value for key, value in client.items()},
+                **{f"topic.{key}": str(value) for key, value in topic.items() if value is not None},
+            }
+        )
 
     async def to_topic(self, *, write: bool) -> dict[TopicIdPartition, int]:
         """Export, switch the cluster, and clear the outdated copy in PostgreSQL."""
-        topic = await read_topic_in_use(self._peer)
+        topic = await read_topic_in_use(self._metadata)
         counts: dict[TopicIdPartition, int] = {}
         if state_of(topic) is TopicState.IMPORTING:
             raise wrong_backend(
@@ -58,56 +62,55 @@ class ClusterMove:
                 counts[tip] = (await self._summary(tip)).segments
         if write and topic is not None:
             for tip in await self._partitions():
-                await self._peer.ask(
-                    self._service.ReplacePartitionMetadata, _page(topic, TopicState.ACTIVE, tip)
+                await self._metadata.replace_partition_metadata.send(
+                    _page(topic, TopicState.ACTIVE, tip)
                 )
         return counts
 
     async def to_postgresql(self, *, write: bool) -> dict[TopicIdPartition, int]:
         """Import and switch the cluster. Also cancels an unfinished export."""
-        if (topic := await read_topic_in_use(self._peer)) is None:
+        if (topic := await read_topic_in_use(self._metadata)) is None:
             return {}
         if (state := state_of(topic)) in (TopicState.NEW, TopicState.EXPORTING):
             if write:
-                await set_state(self._peer, topic, state, TopicState.RETIRED)
+                await set_state(self._metadata, topic, state, TopicState.RETIRED)
             return {}
-        async with CommandLog(self._peer.channel, self._config, state) as log:
+        async with CommandLog(self._metadata.channel, self._config, state) as log:
             counts = await self._count(log)  # an unreadable topic fails before anything changes
             if not write:
                 return counts
-            await set_state(self._peer, topic, TopicState.ACTIVE, TopicState.IMPORTING)
+            await set_state(self._metadata, topic, TopicState.ACTIVE, TopicState.IMPORTING)
             log.state = TopicState.IMPORTING
             await log.broadcast(topic, record_pb.COMMAND_KIND_SEAL)
             counts = await self._count(log)
             for tip in counts:
                 await self._import_partition(log, topic, tip)
         await set_state(
-            self._peer, topic, TopicState.IMPORTING, TopicState.RETIRED, sum(counts.values())
+            self._metadata, topic, TopicState.IMPORTING, TopicState.RETIRED, sum(counts.values())
         )
         return counts
 
     async def _export(self) -> tuple[TopicInfo, dict[TopicIdPartition, int]]:
-        request = pb.BeginMetadataExportRequest(topic=new_topic_to_pb(self._config.new_topic()))
-        await self._peer.ask(self._service.BeginMetadataExport, request)
-        if (topic := await read_topic_in_use(self._peer)) is None:
+        await self._metadata.begin_metadata_export(topic=new_topic_to_pb(self._config.new_topic()))
+        if (topic := await read_topic_in_use(self._metadata)) is None:
             raise ConcurrentUpdateError("the export was cancelled")
         await asyncio.sleep(STATE_CACHE_S)
         partitions = await self._partitions()
-        async with CommandLog(self._peer.channel, self._config, TopicState.EXPORTING) as log:
+        async with CommandLog(self._metadata.channel, self._config, TopicState.EXPORTING) as log:
             await log.broadcast(topic, record_pb.COMMAND_KIND_HEADER)
             counts = {
                 tip: await self._export_partition(log, tip, each.leader_epoch)
                 for tip, each in partitions.items()
             }
         checksum = sum(each.version for each in partitions.values()) % 2**63
-        await set_state(self._peer, topic, TopicState.EXPORTING, TopicState.ACTIVE, checksum)
+        await set_state(self._metadata, topic, TopicState.EXPORTING, TopicState.ACTIVE, checksum)
         return topic, counts
 
     async def _export_partition(
         self, log: CommandLog, tip: TopicIdPartition, leader_epoch: int
     ) -> int:
         summary, where = await self._summary(tip), convert.tip_to_pb(tip)
-        segments = await read_segments(self._peer, where)
+        segments = await read_segments(self._metadata, where)
         restore = record_pb.MetadataCommand(
             kind=record_pb.COMMAND_KIND_RESTORE, reason="exported from PostgreSQL"
         )
@@ -129,7 +132,7 @@ class ClusterMove:
     async def _import_partition(
         self, log: CommandLog, topic: TopicInfo, tip: TopicIdPartition
     ) -> None:
-        send = partial(self._peer.ask, self._service.ReplacePartitionMetadata)
+        send = self._metadata.replace_partition_metadata.send
         summary = await log.read(tip, PartitionView.summary)
         request = _page(topic, TopicState.IMPORTING, tip)
         request.highest_offsets.update(summary.highest_offsets)
@@ -143,22 +146,19 @@ class ClusterMove:
 
     async def _count(self, log: CommandLog) -> dict[TopicIdPartition, int]:
         known = await self._partitions()
-        topics = (await read_snapshot(self._peer)).topics
+        topics = (await self._metadata.snapshot()).topics
         existing = {convert.tip_from_pb(each) for topic in topics for each in partitions_of(topic)}
         counts = {tip: await _count_segments(log, tip) for tip in existing.union(known)}
         return {tip: count for tip, count in counts.items() if count or tip in known}
 
     async def _partitions(self) -> dict[TopicIdPartition, pb.ListClusterPartitionsResponse]:
-        listing = self._peer.read(
-            self._service.ListClusterPartitions, pb.ListClusterPartitionsRequest()
-        )
-        return {convert.tip_from_pb(each.topic_id_partition): each async for each in listing}
+        listing = await self._metadata.list_cluster_partitions()
+        return {convert.tip_from_pb(each.topic_id_partition): each for each in listing}
 
     async def _summary(self, tip: TopicIdPartition) -> log_pb.PartitionSummary:
-        stub = RemoteLogMetadataServiceStub(self._peer.channel)
         request = log_pb.SummarizePartitionsRequest()
         request.partitions.add(topic_id_partition=convert.tip_to_pb(tip))
-        return (await self._peer.ask(stub.SummarizePartitions, request)).partitions[0]
+        return (await self._metadata.summarize_partitions.send(request)).partitions[0]
 
 
 async def _count_segments(log: CommandLog, tip: TopicIdPartition) -> int:

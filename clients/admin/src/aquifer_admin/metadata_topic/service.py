@@ -1,10 +1,8 @@
 """Reads and writes segments in the metadata service during import and export."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from aquifer.common.v1 import partition_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 
@@ -18,30 +16,31 @@ from aquifer_admin.metadata_topic.moving import (
     SegmentKey,
     segment_key,
 )
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.output.progress import Progress
+from aquifer_admin.services.metadata import Metadata
 
 _REASON = "imported from the metadata topic"
 
 
 async def known_segments(
-    peer: Peer, partitions: Iterable[PartitionKey]
+    metadata: Metadata, partitions: Iterable[PartitionKey]
 ) -> dict[SegmentKey, Segment]:
     """The partitions' segments in metadata, excluding deleted ones."""
     asked = [
         partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=number)
         for topic, topic_id, number in partitions
     ]
-    listings = await read_segments_of_all(peer, asked)
+    listings = await read_segments_of_all(metadata, asked)
     return {segment_key(each.segment_id): each for listing in listings for each in listing}
 
 
-async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[SegmentKey, Segment]:
+async def deleted_segments(
+    metadata: Metadata, segments: Sequence[Segment]
+) -> dict[SegmentKey, Segment]:
     """The given segments that metadata has recorded as deleted."""
-    stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def deleted(segment: Segment) -> Segment | None:
-        request = metadata_pb2.GetSegmentHistoryRequest(segment_id=segment.segment_id)
-        events = (await peer.ask(stub.GetSegmentHistory, request)).events
+        events = (await metadata.get_segment_history(segment_id=segment.segment_id)).events
         if not events or events[-1].to_state != DELETED:
             return None
         found = Segment()
@@ -53,16 +52,14 @@ async def deleted_segments(peer: Peer, segments: Sequence[Segment]) -> dict[Segm
     return {segment_key(each.segment_id): each for each in answers if each is not None}
 
 
-async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
+async def higher_peaks(metadata: Metadata, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
     """Segments that end above metadata's highest offset for a leader epoch."""
-    stub = RemoteLogMetadataServiceStub(peer.channel)
 
     async def is_higher(peak: EpochHighestOffset) -> bool:
-        request = metadata_pb2.GetHighestOffsetForEpochRequest(
+        answer = await metadata.get_highest_offset_for_epoch(
             topic_id_partition=peak.segment.segment_id.topic_id_partition,
             leader_epoch=peak.leader_epoch,
         )
-        answer = await peer.ask(stub.GetHighestOffsetForEpoch, request)
         return not answer.HasField("offset") or answer.offset < peak.highest_offset
 
     answers = await in_parallel(is_higher(each) for each in peaks)
@@ -70,9 +67,11 @@ async def higher_peaks(peer: Peer, peaks: Sequence[EpochHighestOffset]) -> set[S
 
 
 async def write_moves(
-    peer: Peer, planned: Mapping[PartitionKey, Sequence[Move]], done: Callable[[], None]
+    metadata: Metadata, planned: Mapping[PartitionKey, Sequence[Move]], progress: Progress
 ) -> dict[str, str]:
     """Write to metadata and return rejections by segment id. Safe to repeat after an interruption."""
+    total = sum(move.action is not Action.KNOWN for moves in planned.values() for move in moves)
+    advance = progress("writing metadata", total)
     refused: dict[str, str] = {}
 
     async def write_partition(moves: Sequence[Move]) -> None:
@@ -81,22 +80,19 @@ async def write_moves(
                 continue
             try:
                 for record in move.records():
-                    await _write(peer, record)
+                    await _write(metadata, record)
             except (PreconditionError, InvalidRequestError) as error:
                 refused[move.segment.segment_id.id] = error.message
-            done()
+            advance(1)
 
     await in_parallel(write_partition(moves) for moves in planned.values())
     return refused
 
 
-async def _write(peer: Peer, record: Segment | Update) -> None:
+async def _write(metadata: Metadata, record: Segment | Update) -> None:
     """Writes as an importer, without a leader epoch."""
-    stub = RemoteLogMetadataServiceStub(peer.channel)
     if isinstance(record, Segment):
-        added = metadata_pb2.AddRemoteLogSegmentMetadataRequest(metadata=record)
-        await peer.ask(stub.AddRemoteLogSegmentMetadata, added)
+        await metadata.add_remote_log_segment_metadata(metadata=record)
         return
     record.reason = _REASON
-    changed = metadata_pb2.UpdateRemoteLogSegmentMetadataRequest(update=record)
-    await peer.ask(stub.UpdateRemoteLogSegmentMetadata, changed)
+    await metadata.update_remote_log_segment_metadata(update=record)

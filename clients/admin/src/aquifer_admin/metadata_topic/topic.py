@@ -1,7 +1,7 @@
 """Reads, writes and creates the metadata topic of a Kafka cluster, and describes the topics that it covers."""
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
@@ -30,6 +30,7 @@ from confluent_kafka.cimpl import NewTopic
 
 from aquifer_admin.metadata_topic.failures import told
 from aquifer_admin.metadata_topic.moving import PartitionKey
+from aquifer_admin.output.progress import Advance
 
 NAME: Final = "__remote_log_metadata"
 _PARTITIONS: Final = 50
@@ -54,18 +55,19 @@ class MetadataTopic:
     """
 
     def __init__(self, properties: Mapping[str, str], timeout_s: float) -> None:
-        self._properties: dict[str, Any] = {**properties, "log_level": 0}
-        self._timeout_s = timeout_s
+        self.properties = properties
+        self._config: dict[str, Any] = {**properties, "log_level": 0}
+        self.timeout_s = timeout_s
 
     def describe_cluster(self) -> tuple[str, list[str]]:
         """The cluster id and the brokers' advertised addresses."""
         with self._failures():
-            found = AdminClient(self._properties).list_topics(timeout=self._timeout_s)
+            found = AdminClient(self._config).list_topics(timeout=self.timeout_s)
         return str(found.cluster_id), [
             f"{each.host}:{each.port}" for each in found.brokers.values()
         ]
 
-    def read(self, progress: Callable[[int], None]) -> list[Record]:
+    def read(self, advance: Advance) -> list[Record]:
         """Every record up to the topic's current end, in order within each partition.
 
         Raises:
@@ -75,33 +77,33 @@ class MetadataTopic:
         with self._failures():
             consumer = Consumer(
                 {
-                    **self._properties,
+                    **self._config,
                     "group.id": "aquifer-admin",
                     "enable.auto.commit": False,
                     "enable.partition.eof": True,
                 }
             )
             try:
-                return self._read_all(consumer, progress)
+                return self._read_all(consumer, advance)
             finally:
                 consumer.close()
 
-    def write(self, records: Iterable[Segment | Update], progress: Callable[[int], None]) -> None:
+    def write(self, records: Iterable[Segment | Update], advance: Advance) -> None:
         """Append records, in their order within each user partition, and wait until all are acknowledged."""
         failures: list[KafkaError] = []
         with self._failures():
             producer = Producer(
                 {
-                    **self._properties,
+                    **self._config,
                     "enable.idempotence": True,
                     "on_delivery": lambda error, _: failures.append(error) if error else None,
                 }
             )
-            partitions = len(self._partitions(AdminClient(self._properties)))
-            for number, record in enumerate(records):
+            partitions = len(self._partitions(AdminClient(self._config)))
+            for record in records:
                 _append(producer, record, partitions)
-                progress(number)
-            left = producer.flush(self._timeout_s)
+                advance(1)
+            left = producer.flush(self.timeout_s)
             if failures:
                 raise KafkaException(failures[0])
         if left:
@@ -111,10 +113,10 @@ class MetadataTopic:
         """Create the topic with a broker's settings, unless it exists."""
         new = NewTopic(NAME, _PARTITIONS, replication_factor, config=_CONFIG)
         with self._failures():
-            admin = AdminClient(self._properties)
+            admin = AdminClient(self._config)
             try:
-                for future in admin.create_topics([new], request_timeout=self._timeout_s).values():
-                    future.result(self._timeout_s)
+                for future in admin.create_topics([new], request_timeout=self.timeout_s).values():
+                    future.result(self.timeout_s)
             except KafkaException as error:
                 if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
                     raise
@@ -126,8 +128,8 @@ class MetadataTopic:
             RemoteResourceNotFoundError: there is no such topic.
         """
         with self._failures():
-            admin = AdminClient(self._properties)
-            listed = sorted(admin.list_topics(timeout=self._timeout_s).topics)
+            admin = AdminClient(self._config)
+            listed = sorted(admin.list_topics(timeout=self.timeout_s).topics)
             if topic is not None and topic not in listed:
                 raise _missing(topic)
             names = [topic] if topic is not None else listed
@@ -142,12 +144,12 @@ class MetadataTopic:
         resources = [ConfigResource(ResourceType.TOPIC, name) for name in sorted(names)]
         found = {}
         with self._failures():
-            admin = AdminClient(self._properties)
+            admin = AdminClient(self._config)
             for start in range(0, len(resources), _DESCRIBED_AT_ONCE):
                 some = resources[start : start + _DESCRIBED_AT_ONCE]
-                futures = admin.describe_configs(some, request_timeout=self._timeout_s)
+                futures = admin.describe_configs(some, request_timeout=self.timeout_s)
                 for resource, future in futures.items():
-                    configs = future.result(self._timeout_s)
+                    configs = future.result(self.timeout_s)
                     on = {key for key, each in configs.items() if str(each.value).lower() == "true"}
                     if "remote.storage.enable" in on:
                         found[resource.name] = "remote.log.copy.disable" not in on
@@ -157,29 +159,29 @@ class MetadataTopic:
         """The log start offsets; None for a partition whose leader does not answer."""
         found: dict[PartitionKey, int | None] = dict.fromkeys(partitions)
         with self._failures():
-            admin = AdminClient(self._properties)
+            admin = AdminClient(self._config)
             # One partition without a leader would fail the request for all.
             led = {
                 (name, number)
-                for name, topic in admin.list_topics(timeout=self._timeout_s).topics.items()
+                for name, topic in admin.list_topics(timeout=self.timeout_s).topics.items()
                 for number, each in topic.partitions.items()
                 if each.leader >= 0
             }
             keys = {(each[0], each[2]): each for each in partitions}
             earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
             asked = {TopicPartition(*each): earliest for each in keys.keys() & led}
-            futures = admin.list_offsets(asked, request_timeout=self._timeout_s) if asked else {}
+            futures = admin.list_offsets(asked, request_timeout=self.timeout_s) if asked else {}
             for each, future in futures.items():
-                if future.exception(2 * self._timeout_s) is None:
+                if future.exception(2 * self.timeout_s) is None:
                     found[keys[each.topic, each.partition]] = future.result().offset
         return found
 
     def _failures(self) -> AbstractContextManager[None]:
-        return told(str(self._properties["bootstrap.servers"]))
+        return told(str(self._config["bootstrap.servers"]))
 
     def _described(self, admin: AdminClient, names: list[str]) -> list[tuple[str, str, int]]:
-        futures = admin.describe_topics(TopicCollection(names), request_timeout=self._timeout_s)
-        found = [future.result(self._timeout_s) for future in futures.values()]
+        futures = admin.describe_topics(TopicCollection(names), request_timeout=self.timeout_s)
+        found = [future.result(self.timeout_s) for future in futures.values()]
         return [
             (each.name, topic_id_text(each.topic_id), partition.id)
             for each in found
@@ -187,15 +189,15 @@ class MetadataTopic:
         ]
 
     def _partitions(self, admin: AdminClient) -> list[int]:
-        found = admin.list_topics(NAME, timeout=self._timeout_s).topics[NAME]
+        found = admin.list_topics(NAME, timeout=self.timeout_s).topics[NAME]
         if found.error is not None:
             if found.error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
                 raise _missing(NAME)
             raise KafkaException(found.error)
         return sorted(found.partitions)
 
-    def _read_all(self, consumer: Consumer, progress: Callable[[int], None]) -> list[Record]:
-        waiting = set(self._partitions(AdminClient(self._properties)))
+    def _read_all(self, consumer: Consumer, advance: Advance) -> list[Record]:
+        waiting = set(self._partitions(AdminClient(self._config)))
         consumer.assign([TopicPartition(NAME, each, OFFSET_BEGINNING) for each in waiting])
         values: dict[int, list[Record]] = {each: [] for each in waiting}
         news = time.monotonic()
@@ -203,13 +205,13 @@ class MetadataTopic:
             messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=_POLL_S)
             if messages:
                 news = time.monotonic()
-            elif time.monotonic() - news > self._timeout_s:
+            elif time.monotonic() - news > self.timeout_s:
                 raise DeadlineExceededError(
                     f"{NAME}: did not reach the end of partitions {sorted(waiting)}"
                 )
             for message in messages:
                 _take(message, values, waiting)
-            progress(sum(map(len, values.values())))
+            advance(sum(each.error() is None for each in messages))
         return [record for partition in sorted(values) for record in values[partition]]
 
 
