@@ -9,7 +9,6 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterReque
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal import writer
-from aquifer_admin.services.connection import Role
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
@@ -70,7 +69,7 @@ async def cluster(tmp_path, metadata_dsn):
 @pytest.fixture
 async def lost(cluster):
     async with cluster.session() as session:
-        storage = session.peer(Role.STORAGE)
+        storage = session.storage
         made = LostCluster(cluster.store, storage.address, storage.connection)
         made.write_manifest(T)
         yield made
@@ -338,7 +337,7 @@ async def test_a_command_that_predates_the_journal_cannot_restore_coordinated_to
     )
     async with cluster.session() as session:
         with pytest.raises(PreconditionError, match="upgrade the aquifer command"):
-            await restore.run(session.peer(Role.METADATA), dry_run=False)
+            await restore.run(session.metadata, dry_run=False)
 
 
 async def test_a_topic_created_with_a_known_id_continues_its_log(cluster, lost):

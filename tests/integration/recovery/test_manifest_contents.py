@@ -7,7 +7,6 @@ import uuid
 
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
-from aquifer_admin.services.connection import Role
 from fixtures.clients.kafka_quotas import describe_quotas, set_quota
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
@@ -57,7 +56,7 @@ async def test_a_manifest_without_quotas_and_larger_than_a_message_is_restored_i
     assert len(restore.data) > 4 << 20
     async with RecoverableCluster(tmp_path, metadata_dsn) as cluster, cluster.session() as session:
         for dry_run in (True, False):
-            await restore.run(session.peer(Role.METADATA), dry_run=dry_run)
+            await restore.run(session.metadata, dry_run=dry_run)
             result = restore.result
             assert bool(result.version) != dry_run
             assert result.topics == names

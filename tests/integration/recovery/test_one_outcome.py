@@ -3,8 +3,6 @@
 import asyncio
 
 import pytest
-from aquifer_admin.recovery.cluster_restore import describe_recovery
-from aquifer_admin.services.connection import Role
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
 from aquifer_manager.adapters import manifest_writer
@@ -145,7 +143,7 @@ async def test_no_manifest_has_the_offsets_of_a_commit_whose_marker_is_not_mirro
 
     async def exports():
         async with cluster.session() as session:
-            return (await describe_recovery(session.peer(Role.METADATA))).manifest_sequence
+            return (await session.metadata.recovery_state()).manifest_sequence
 
     async def has_tried():
         return await exports() >= before + 2

@@ -7,7 +7,6 @@ import uuid
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
-from aquifer_admin.services.connection import Role
 from fixtures.stack.recoverable_cluster import RecoverableCluster
 
 TOPIC_ID = str(uuid.UUID(int=100))
@@ -49,7 +48,7 @@ async def test_restored_offsets_keep_their_retention_but_not_its_start(tmp_path,
                 options=RestoreClusterRequest(sequence=1, stored_sequence=1, caller_claims=True),
                 data=gzip.compress(json.dumps(MANIFEST).encode()),
             )
-            await restore.run(session.peer(Role.METADATA), dry_run=False)
+            await restore.run(session.metadata, dry_run=False)
             assert restore.result.source == source
             assert await expire(at_ms) == 0
         assert [await expire(at_ms) for at_ms in (2006, 2007, 2009, 2010)] == [0, 1, 0, 1]

@@ -3,10 +3,8 @@
 from typing import Annotated
 
 import typer
-from aquifer.metadata.v1 import access_control_service_pb2 as pb
-from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Report
 
@@ -21,11 +19,9 @@ async def confirm(
     ] = False,
 ) -> Report:
     """Show whether ACLs and SCRAM users are suspended after a recovery; with --apply, put them in force."""
-    peer = session.peer(Role.METADATA)
-    stub = AccessControlServiceStub(peer.channel)
     if write:
-        await peer.ask(stub.ConfirmAccessControl, pb.ConfirmAccessControlRequest())
-    state = await peer.ask(stub.DescribeAccessControl, pb.DescribeAccessControlRequest())
+        await session.metadata.confirm_access_control()
+    state = await session.metadata.describe_access_control()
     status = (
         "suspended. Review them with kafka-acls and kafka-configs as a super user, then repeat with --apply"
         if state.suspended

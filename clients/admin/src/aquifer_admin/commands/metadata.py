@@ -1,48 +1,34 @@
 """`aquifer metadata`: recovery from the object store, and migration to and from Kafka's metadata topic."""
 
-import time
 from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
-from aquifer_core.health.findings import Finding
 from aquifer_core.text.amounts import as_bytes
-from aquifer_rpc.request_context import despite_outdated_database
-from rich.progress import Progress
 
-from aquifer_admin.cluster.lookup import in_parallel, read_snapshot, topic_in
 from aquifer_admin.commands import metadata_topic
-from aquifer_admin.health.audit import audit_database
-from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
-from aquifer_admin.recovery import expiration
-from aquifer_admin.recovery.cluster_restore import (
-    ClusterRestore,
-    describe_recovery,
-    plan_own_restore,
-)
-from aquifer_admin.recovery.database import complete_segment_rebuild
-from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
-from aquifer_admin.recovery.journal.tiered import Segment
-from aquifer_admin.recovery.ownership import Ownership
-from aquifer_admin.recovery.rebuild_plan import (
-    Action,
-    PartitionKey,
-    PlannedSegment,
-    by_partition,
-    find_gaps,
-)
-from aquifer_admin.recovery.rebuilding import Holdings, apply, plan, read_holdings
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.recovery import expiration, procedure
+from aquifer_admin.recovery.clients import Clients
+from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from aquifer_admin.recovery.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
-from aquifer_admin.terminal.render import Column, Report, details, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    as_bars,
+    details,
+    progress_by_count,
+    stacked,
+    table,
+)
 
 app = typer.Typer(
     help="Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
@@ -98,7 +84,6 @@ _EXPIRING = (
     Column(key="end_offset", header="THROUGH OFFSET", justify="right"),
     Column(key="error", header="ERROR", wraps=True, bad=bool),
 )
-_DEFAULT_RETENTION_MS = 7 * 86_400_000
 _REFUSED = (
     Column(key="segment_id", header="SEGMENT ID"),
     Column(key="error", header="ERROR", wraps=True, bad=bool),
@@ -140,96 +125,20 @@ async def rebuild(
     partition has a gap; the rest is restored.
     Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
-    metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
-    segments_only = segments_only or topic is not None
-    if segments_only and (cluster_id or brokers):
-        raise typer.BadParameter(
-            "--cluster-id and --broker cannot be combined with --topic or --segments-only"
+    clients = Clients.of(session)
+    with progress_by_count() as bars:
+        progress = as_bars(bars)
+        plan = await procedure.plan(
+            clients,
+            topic=topic,
+            segments_only=segments_only,
+            cluster_id=cluster_id,
+            brokers=brokers or (),
+            progress=progress,
         )
-    state = await describe_recovery(metadata)
-    offline = state is not None and not state.live_brokers
-    with despite_outdated_database(), progress_by_count() as progress:
-        replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
-        holdings = await read_holdings(storage, topic, progress)
-        segments, restore = holdings.segments, None
-        if state is not None and not segments_only:
-            current_id = "" if offline else state.cluster_id
-            restore = await plan_own_restore(
-                session,
-                holdings,
-                current_id=current_id,
-                wanted_id=cluster_id,
-                brokers=brokers or (),
-            )
-        ownership = restore.ownership if restore else {}
-        if state is not None and restore is not None:
-            segments = restore.without_foreign(segments)
-            if not (offline or brokers or state.outdated or restore.result.source == "manifest"):
-                restore = None
-            elif write:
-                await restore.require_stopped(session)
-        if write and replaced is not None:
-            await set_state(metadata, replaced, state_of(replaced), TopicState.RETIRED)
-            replaced = None
-        planned = await plan(metadata, segments, offline=offline, replaces_topic=bool(replaced))
-        # Segments first: a broker that starts with some of them missing would raise its log start offset.
-        refused = await apply(metadata, planned, progress) if write else {}
-        if write and restore is not None:
-            await restore.take_over(session)
-            if refused:
-                # The restore may have cancelled the partition deletion that rejected them.
-                again = await plan(metadata, segments, offline=offline)
-                refused = await apply(metadata, again, progress)
-        if write and topic is None and not (restore and restore.result.version):
-            await complete_segment_rebuild(metadata)
-        journal = await _rebuild_journal(session, restore, planned, refused, progress)
-        findings = await audit_database(metadata, topic or "") if write else []
-    return _report(
-        holdings,
-        planned,
-        refused,
-        restore,
-        ownership,
-        journal=journal,
-        findings=findings,
-        applied=write,
-    )
-
-
-async def _rebuild_journal(
-    session: Session,
-    restore: ClusterRestore | None,
-    planned: dict[PartitionKey, list[PlannedSegment]],
-    refused: Container[str],
-    progress: Progress,
-) -> RebuiltJournal | None:
-    if restore is None or not restore.options.restores_journal:
-        return None
-    metadata, storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
-
-    async def list_again(topic: str) -> list[Segment]:
-        stored = (await read_holdings(storage, topic, progress)).segments
-        again = await plan(
-            metadata, restore.without_foreign(stored), offline=True, replaces_topic=True
-        )
-        return _recorded(
-            again, await apply(metadata, again, progress) if restore.result.version else ()
-        )
-
-    return await rebuild_journal(
-        session, restore, _recorded(planned, refused), list_again, progress
-    )
-
-
-def _recorded(
-    planned: dict[PartitionKey, list[PlannedSegment]], refused: Container[str]
-) -> list[Segment]:
-    return [
-        each.metadata
-        for segments in planned.values()
-        for each in segments
-        if each.action is not Action.SUPERSEDED and each.metadata.segment_id.id not in refused
-    ]
+        run = procedure.apply if write else procedure.preview
+        outcome = await run(clients, plan, progress)
+    return _report(outcome, applied=write)
 
 
 @command(app, "confirm")
@@ -244,18 +153,10 @@ async def confirm(
 
     Brokers and managers must be running. A topic that cannot be previewed stays paused, and the exit code is 1.
     """
-    snapshot = await read_snapshot(session.peer(Role.METADATA))
-    named = snapshot.topics if topic is None else [topic_in(snapshot, topic)]
-    paused = [each for each in named if expiration.is_paused(each)]
-    rows = await in_parallel(
-        expiration.preview(session, snapshot, each, partition)
-        for each in paused
-        for partition in each.partitions
-    )
-    failed = {row["topic"] for row in rows if row["error"]}
-    resumed = [each.name for each in paused if write and each.name not in failed]
-    for name in resumed:
-        await expiration.resume(session, name)
+    found = await expiration.confirm(session, topic, write=write)
+    paused, resumed = found.paused, found.resumed
+    rows = [asdict(each) for each in found.partitions]
+    failed = any(each.error for each in found.partitions)
     if not paused:
         summary = "No topic has expiration paused."
     elif write:
@@ -265,32 +166,26 @@ async def confirm(
     return Report(
         document={"ok": not failed, "applied": write, "resumed": resumed, "partitions": rows},
         body=stacked(table("Retention deletes", _EXPIRING, rows), summary),
-        exit_code=int(bool(failed)),
+        exit_code=int(failed),
     )
 
 
-def _report(
-    holdings: Holdings,
-    planned: dict[PartitionKey, list[PlannedSegment]],
-    refused: dict[str, str],
-    restore: ClusterRestore | None,
-    ownership: dict[str, Ownership],
-    *,
-    journal: RebuiltJournal | None,
-    findings: Sequence[Finding],
-    applied: bool,
-) -> Report:
+def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
+    holdings, planned, restore = outcome.plan.holdings, outcome.segments, outcome.restore
+    refused, journal, findings = outcome.refused, outcome.journal, outcome.findings
     rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
     totals = Counter(str(each.action) for segments in planned.values() for each in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": each} for each in journal.damage] if journal else []
-    failed = bool(refusals or holdings.damage or damage or (restore and restore.corrupt))
-    failed |= any(each.is_error for each in findings)
+    logs = [
+        asdict(each) | {"gaps": list(map(offsets_text, each.gaps))}
+        for each in (journal.partitions if journal else ())
+    ]
+    failed = not outcome.is_complete
     cluster = None if restore is None else _cluster_row(restore)
     others = [
-        {"topic": name, "topic_id": topic_id, "ownership": str(ownership[topic_id])}
-        for name, topic_id in sorted({key[:2] for key in by_partition(holdings.segments)})
-        if ownership.get(topic_id, Ownership.OWN) is not Ownership.OWN
+        {"topic": name, "topic_id": topic_id, "ownership": str(ownership)}
+        for name, topic_id, ownership in outcome.plan.other_topics
     ]
     document: Document = {
         "ok": not failed,
@@ -302,13 +197,14 @@ def _report(
         "partitions": rows,
         "other_topics": others,
         "cluster": cluster,
-        "journal": journal and asdict(journal),
+        "journal": journal
+        and {"generation": journal.generation, "partitions": logs, "damage": journal.damage},
         "findings": finding_documents(findings),
     }
     title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
-        *([table("Coordinated partitions", _JOURNAL, journal.partitions)] if journal else []),
+        *([table("Coordinated partitions", _JOURNAL, logs)] if journal else []),
         *(
             [table("Damage to the journal", _DAMAGE, damage, caption=_DAMAGE_CAPTION)]
             if damage
@@ -350,19 +246,8 @@ def _cluster_row(restore: ClusterRestore) -> Document:
     }
 
 
-def _past_retention(topic_id: str, segments: list[PlannedSegment], restore: ClusterRestore) -> int:
-    """Counts segments older than `retention.ms`. An estimate: the brokers' defaults are not known yet."""
-    if restore.ownership.get(topic_id) is Ownership.UNPROVEN:
-        return 0
-    retention_ms = restore.result.retention_ms.get(topic_id, _DEFAULT_RETENTION_MS)
-    cutoff_ms = time.time() * 1000 - retention_ms
-    return sum(
-        retention_ms >= 0 and each.metadata.max_timestamp_ms < cutoff_ms for each in segments
-    )
-
-
 def _partition_row(
-    key: PartitionKey, segments: list[PlannedSegment], restore: ClusterRestore | None
+    key: PartitionKey, segments: Sequence[PlannedSegment], restore: ClusterRestore | None
 ) -> Document:
     topic, topic_id, partition = key
     counts = Counter(str(each.action) for each in segments)
@@ -376,6 +261,6 @@ def _partition_row(
         "add_bytes": sum(
             each.metadata.segment_size_bytes for each in segments if each.action is Action.ADD
         ),
-        "past_retention": restore and _past_retention(topic_id, segments, restore),
+        "past_retention": restore and restore.past_retention(topic_id, segments),
         "gaps": list(map(offsets_text, find_gaps(segments))),
     }

@@ -4,12 +4,9 @@ from typing import Annotated
 
 import typer
 from aquifer.broker.v1.broker_log_service_pb2 import EndHangingTransactionsRequest
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
-from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 
-from aquifer_admin.cluster.lookup import read_snapshot
-from aquifer_admin.output.documents import Document
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.recovery.transactions import end_hanging
+from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, stacked, table
@@ -66,28 +63,9 @@ async def commit(
 async def _end(session: Session, request: EndHangingTransactionsRequest) -> Report:
     if request.HasField("partition") and not request.topic:
         raise typer.BadParameter("--partition needs --topic")
-    brokers = (await read_snapshot(session.peer(Role.METADATA))).brokers
-    addresses = [
-        each.broker_log_address for each in brokers if each.alive and each.broker_log_address
-    ]
-    if not addresses:
-        raise PreconditionError(
-            "no broker node with remote storage is running; for Apache Kafka and other brokers, use kafka-transactions.sh abort",
-            reason=ErrorReason.NOT_READY,
-        )
-    rows: list[Document] = []
-    errors = []
-    for peer in map(session.broker, addresses):
-        try:
-            response = await peer.ask(
-                BrokerLogServiceStub(peer.channel).EndHangingTransactions, request, once=True
-            )
-        except AquiferError as error:
-            errors.append(f"{error.message}; repeat the command")
-        else:
-            rows += [
-                {"topic": each.topic, "partition": each.partition} for each in response.partitions
-            ]
+    ended = await end_hanging(session, request)
+    rows = [{"topic": topic, "partition": number} for topic, number in ended.partitions]
+    errors = [f"{each.message}; repeat the command" for each in ended.errors]
     if not (rows or errors):
         errors.append(
             f"no such transaction of producer {request.producer_id} hangs; see `aquifer status`"

@@ -1,24 +1,21 @@
 """Tells the metadata service when a rebuild of segments is complete."""
 
-from aquifer.metadata.v1 import database_service_pb2 as pb
-from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
-from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import is_unsupported
 
 
-async def complete_segment_rebuild(peer: Peer) -> None:
+async def complete_segment_rebuild(metadata: Metadata) -> None:
     """Lets Apache Kafka use the database again.
 
     Raises:
         PreconditionError: The database is out of date and belongs to broker nodes.
     """
-    method = DatabaseServiceStub(peer.channel).CompleteSegmentRebuild
     try:
-        response = await peer.ask(method, pb.CompleteSegmentRebuildRequest())
+        response = await metadata.complete_segment_rebuild()
     except AquiferError as error:
-        if isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__):
+        if is_unsupported(error):
             return
         raise
     if response.outdated:

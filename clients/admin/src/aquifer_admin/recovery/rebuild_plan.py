@@ -44,6 +44,9 @@ class PlannedSegment:
         return self.stored.metadata
 
 
+PlannedSegments = Mapping[PartitionKey, Sequence[PlannedSegment]]
+
+
 def partition_key(metadata: segment_pb2.RemoteLogSegmentMetadata) -> PartitionKey:
     """Topic, topic id and partition number."""
     where = metadata.segment_id.topic_id_partition

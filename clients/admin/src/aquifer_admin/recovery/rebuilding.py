@@ -4,29 +4,26 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
-from rich.progress import Progress
 
 from aquifer_admin.cluster.lookup import in_parallel, needs_postgresql, read_segments
+from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.rebuild_plan import (
     FINISHED,
     STARTED,
     Action,
     PartitionKey,
     PlannedSegment,
+    PlannedSegments,
     by_partition,
     plan_partition,
 )
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.storage import Storage
 
 _REASON = "rebuilt from the object store"
 # A listing reads the manifests sequentially.
@@ -46,17 +43,15 @@ class Holdings:
     owners: Mapping[str, AbstractSet[SegmentOwner]] = field(default_factory=dict)
 
 
-async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Holdings:
+async def read_holdings(storage: Storage, topic: str | None, progress: Progress) -> Holdings:
     """Every segment of the store, or of one topic name; corrupt manifests do not hide the others."""
-    stub = RemoteStorageServiceStub(peer.channel)
-    request = storage_pb2.ListStoredSegmentsRequest(prefix=f"{topic}-" if topic else "")
-    bar = progress.add_task("reading manifests", total=None)
+    advance = progress("reading manifests", None)
     found: list[segment_pb2.StoredSegment] = []
     owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
     damage = None
-    answers = peer.read(stub.ListStoredSegments, request, timeout_s=_LISTING_S)
+    listing = storage.list_stored_segments.within(_LISTING_S)
     try:
-        async with aclosing(answers) as listed:
+        async with listing.open(prefix=f"{topic}-" if topic else "") as listed:
             async for answer in listed:
                 where = answer.segment.metadata.segment_id.topic_id_partition
                 if topic in (None, where.topic):
@@ -65,20 +60,19 @@ async def read_holdings(peer: Peer, topic: str | None, progress: Progress) -> Ho
                         owners[where.topic_id].add(
                             SegmentOwner(cluster_id=answer.cluster_id, external=answer.external)
                         )
-                    progress.advance(bar)
+                    advance(1)
     except CorruptDataError as error:
         damage = error.message
-    progress.update(bar, total=len(found))
     return Holdings(segments=found, damage=damage, owners=dict(owners))
 
 
-async def plan(
-    peer: Peer,
+async def plan_segments(
+    peer: Metadata,
     segments: Sequence[segment_pb2.StoredSegment],
     *,
     offline: bool = False,
     replaces_topic: bool = False,
-) -> dict[PartitionKey, list[PlannedSegment]]:
+) -> PlannedSegments:
     """Plans an action for each stored segment, by partition.
 
     With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty.
@@ -102,12 +96,12 @@ async def plan(
     }
 
 
-async def apply(
-    peer: Peer, planned: dict[PartitionKey, list[PlannedSegment]], progress: Progress
+async def write_segments(
+    peer: Metadata, planned: PlannedSegments, progress: Progress
 ) -> dict[str, str]:
     """Writes the missing segments and returns the rejections by segment id. Safe to repeat."""
     missing = {key: list(_missing(segments)) for key, segments in planned.items()}
-    bar = progress.add_task("writing metadata", total=sum(map(len, missing.values())))
+    advance = progress("writing metadata", sum(map(len, missing.values())))
     refused: dict[str, str] = {}
 
     async def write_partition(segments: Sequence[PlannedSegment]) -> None:
@@ -116,7 +110,7 @@ async def apply(
                 await _write(peer, segment)
             except (PreconditionError, InvalidRequestError) as error:
                 refused[segment.metadata.segment_id.id] = error.message
-            progress.advance(bar)
+            advance(1)
 
     await in_parallel(write_partition(segments) for segments in missing.values())
     return refused
@@ -126,17 +120,15 @@ def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
     return (each for each in segments if each.action in (Action.ADD, Action.FINISH))
 
 
-async def _write(peer: Peer, segment: PlannedSegment) -> None:
+async def _write(peer: Metadata, segment: PlannedSegment) -> None:
     """Write without a leader epoch, since there is no leader during a rebuild."""
-    stub = RemoteLogMetadataServiceStub(peer.channel)
     metadata = segment.metadata
     if segment.action is Action.ADD:
         started = segment_pb2.RemoteLogSegmentMetadata()
         started.CopyFrom(metadata)
         started.state = STARTED
         started.ClearField("custom_metadata")
-        request = metadata_pb2.AddRemoteLogSegmentMetadataRequest(metadata=started)
-        await peer.ask(stub.AddRemoteLogSegmentMetadata, request)
+        await peer.add_remote_log_segment_metadata(metadata=started)
     stored = segment.stored
     update = segment_pb2.RemoteLogSegmentMetadataUpdate(
         segment_id=metadata.segment_id,
@@ -146,8 +138,7 @@ async def _write(peer: Peer, segment: PlannedSegment) -> None:
         broker_id=metadata.broker_id,
         reason=_REASON,
     )
-    finish = metadata_pb2.UpdateRemoteLogSegmentMetadataRequest(update=update)
-    await peer.ask(stub.UpdateRemoteLogSegmentMetadata, finish)
+    await peer.update_remote_log_segment_metadata(update=update)
 
 
 def _partition(key: PartitionKey) -> partition_pb2.TopicIdPartition:

@@ -10,9 +10,6 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from aquifer_client.journal.mirror import GrpcJournalMirror
-from aquifer_client.journal.store import GrpcJournalStore
-from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.gaps import offsets_text, without
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
@@ -25,10 +22,10 @@ from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
-from rich.progress import Progress
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.output.documents import Document
+from aquifer_admin.output.progress import Progress
+from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
@@ -41,7 +38,6 @@ from aquifer_admin.recovery.journal.tiered import (
 )
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
-from aquifer_admin.services.connection import Role, Session
 
 _AT_ONCE: Final = 16
 
@@ -49,17 +45,33 @@ ListSegments = Callable[[str], Awaitable[Sequence[Segment]]]
 """Lists the segments of a topic name again, and records them unless this is a dry run."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RebuiltLog:
+    """A coordinated partition after its `LogReplay`. `gaps` omits the accepted losses."""
+
+    topic: str
+    topic_id: str
+    partition: int
+    start_offset: int
+    untiered_from: int
+    reordered_from: int | None
+    next_offset: int
+    left_out: int
+    open_transactions: int
+    gaps: Sequence[range]
+
+
 @dataclass(slots=True, kw_only=True)
 class RebuiltJournal:
-    """The result: a row per partition, and what could not be restored."""
+    """The result: the partitions, and what could not be restored."""
 
     generation: int = 0
-    partitions: list[Document] = field(default_factory=list)
+    partitions: list[RebuiltLog] = field(default_factory=list)
     damage: list[str] = field(default_factory=list)
 
 
 async def rebuild_journal(
-    session: Session,
+    clients: Clients,
     restore: ClusterRestore,
     segments: Sequence[Segment],
     list_segments: ListSegments,
@@ -72,7 +84,7 @@ async def rebuild_journal(
     """
     try:
         with closing(Spool()) as spool:
-            rebuild = _Rebuild(session, restore, spool, progress)
+            rebuild = _Rebuild(clients, restore, spool, progress)
             await rebuild.read(segments, list_segments)
             return await rebuild.write()
     except sqlite3.OperationalError as error:
@@ -84,15 +96,16 @@ async def rebuild_journal(
 
 class _Rebuild:
     def __init__(
-        self, session: Session, restore: ClusterRestore, spool: Spool, progress: Progress
+        self, clients: Clients, restore: ClusterRestore, spool: Spool, progress: Progress
     ) -> None:
-        self._metadata, self._storage = session.peer(Role.METADATA), session.peer(Role.STORAGE)
+        self._metadata, self._storage = clients.metadata, clients.storage
+        self._journal = clients.journal
         self._restore = restore
         self._spool = spool
         self._progress = progress
         self._cluster_id = restore.result.cluster_id
-        self._mirror = GrpcJournalMirror(self._storage.connection, self._cluster_id)
-        self._wal = GrpcWalStore(self._storage.connection, wal_namespace(self._cluster_id))
+        self._mirror = clients.mirror_of(self._cluster_id)
+        self._wal = clients.files_of(wal_namespace(self._cluster_id))
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
         self._floor = 0
@@ -127,10 +140,9 @@ class _Rebuild:
 
     async def read(self, segments: Sequence[Segment], list_segments: ListSegments) -> None:
         """The mirror comes first: a running cluster stores a file before it mirrors the file's batches."""
-        bar = self._progress.add_task("reading the journal", total=None)
-        database = GrpcJournalStore(self._metadata.connection)
-        shards = await database.describe()
-        self._database = database if shards.cluster_id == self._cluster_id else None
+        self._progress("reading the journal", None)
+        shards = await self._journal.describe()
+        self._database = self._journal if shards.cluster_id == self._cluster_id else None
         may_write = bool(self._restore.result.version) and not self._restore.read_only
         found, self._result.generation = await read_journal(
             self._mirror, self._database, self._spool, may_write=may_write
@@ -140,10 +152,10 @@ class _Rebuild:
         self._floor = max(shards.wal_floor, found.wal_epoch, *(each.epoch for each in self._files))
         self._take_bounds(found)
         recent = [each for each in self._files.values() if each.id.epoch > found.floor]
-        self._progress.update(bar, total=len(recent))
+        advance = self._progress("reading WAL files", len(recent))
         for start in range(0, len(recent), _AT_ONCE):
             await self._read_files(some := recent[start : start + _AT_ONCE])
-            self._progress.advance(bar, len(some))
+            advance(len(some))
         self._take_segments(segments)
         await self._name_topics()
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
@@ -163,14 +175,14 @@ class _Rebuild:
                 floor=self._floor,
             )
         keys = sorted(self._logs, key=lambda key: (self._name(key), key))
-        bar = self._progress.add_task("replaying the journal", total=len(keys))
+        advance = self._progress("replaying the journal", len(keys))
         for start in range(0, len(keys), _AT_ONCE):
             some = keys[start : start + _AT_ONCE]
             for key, (tiered, producers) in zip(
                 some, await in_parallel(map(self._start_of, some)), strict=True
             ):
                 await self._replay(key, tiered, producers, writer)
-                self._progress.advance(bar)
+                advance(1)
         if writer is not None:
             await writer.finish(seal=not self._result.damage)
         return self._result
@@ -322,23 +334,23 @@ class _Rebuild:
             snapshot = log.producers.to_snapshot() if len(log.producers) else b""
             stored = StoredLog(key, log.bounds, log.end_offset, snapshot)
             await writer.add_log(stored, self._name(key), log.rewind_offset or 0, log.gaps)
-        gaps = list(map(offsets_text, without(log.gaps, self._logs[key].accepted)))
-        for text in (*(f"offsets {each} are missing" for each in gaps), *log.damage):
+        gaps = without(log.gaps, self._logs[key].accepted)
+        for text in (*(f"offsets {offsets_text(each)} are missing" for each in gaps), *log.damage):
             self._note(key, text)
         topic_id, partition = split_key(key)
         self._result.partitions.append(
-            {
-                "topic": self._name(key),
-                "topic_id": str(topic_id),
-                "partition": partition,
-                "start_offset": tiered.start_offset,
-                "untiered_from": tiered.released_offset,
-                "reordered_from": log.reordered_from,
-                "next_offset": log.end_offset,
-                "left_out": log.left_out,
-                "open_transactions": log.open_transactions,
-                "gaps": gaps,
-            }
+            RebuiltLog(
+                topic=self._name(key),
+                topic_id=str(topic_id),
+                partition=partition,
+                start_offset=tiered.start_offset,
+                untiered_from=tiered.released_offset,
+                reordered_from=log.reordered_from,
+                next_offset=log.end_offset,
+                left_out=log.left_out,
+                open_transactions=log.open_transactions,
+                gaps=gaps,
+            )
         )
 
     def _name(self, key: LogKey) -> str:

@@ -1,15 +1,12 @@
 """Finds where a partition's tiered segments end and its journal takes over."""
 
 from collections.abc import Callable, Iterable
-from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
-from aquifer.storage.v1.remote_storage_service_pb2 import FetchIndexRequest
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.producers.state import ProducerState
 
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.storage import Storage
 
 Segment = segment_pb2.RemoteLogSegmentMetadata
 
@@ -72,17 +69,15 @@ def find_tiered_part(
     return part
 
 
-async def read_producers(storage: Peer, segment: Segment) -> ProducerState:
+async def read_producers(storage: Storage, segment: Segment) -> ProducerState:
     """The producers as of a segment's end.
 
     Raises:
         RemoteResourceNotFoundError: The segment or its snapshot does not exist.
         CorruptDataError: It is corrupt.
     """
-    request = FetchIndexRequest(
+    pieces = await storage.fetch_index(
         metadata=segment, index_type=segment_pb2.INDEX_TYPE_PRODUCER_SNAPSHOT
     )
-    method = RemoteStorageServiceStub(storage.channel).FetchIndex
-    async with aclosing(storage.read(method, request)) as pieces:
-        snapshot = b"".join([each.data async for each in pieces])
+    snapshot = b"".join(each.data for each in pieces)
     return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)

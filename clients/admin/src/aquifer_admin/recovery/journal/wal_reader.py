@@ -1,15 +1,13 @@
 """Reads the WAL files whose batches the mirror may lack."""
 
 from collections.abc import Iterable, Sequence
-from contextlib import aclosing
 from typing import Final
 
 from aquifer.storage.v1 import journal_mirror_service_pb2 as pb
-from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceStub
 from aquifer_core.cluster_metadata.wal import WalFile
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.storage import Storage
 
 _MIN_TIMEOUT_S: Final = 120.0
 
@@ -26,15 +24,13 @@ def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
 
 
 async def read_sections(
-    storage: Peer, cluster_id: str, file: WalFile, damage: list[str]
+    storage: Storage, cluster_id: str, file: WalFile, damage: list[str]
 ) -> Sequence[pb.SectionBatches]:
     """A file's sections. If it cannot be read there are none, and `damage` gets the reason."""
-    method = JournalMirrorServiceStub(storage.channel).ListWalBatches
-    request = pb.ListWalBatchesRequest(cluster_id=cluster_id, name=str(file.id))
-    pages = storage.read(method, request, timeout_s=max(storage.timeout_s, _MIN_TIMEOUT_S))
+    listing = storage.list_wal_batches.within(max(storage.timeout_s, _MIN_TIMEOUT_S))
     try:
-        async with aclosing(pages):
-            return [each async for page in pages for each in page.sections]
+        pages = await listing(cluster_id=cluster_id, name=str(file.id))
     except (CorruptDataError, RemoteResourceNotFoundError) as error:
         damage.append(error.message)
         return ()
+    return [each for page in pages for each in page.sections]

@@ -5,7 +5,6 @@ from itertools import islice
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
-from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.journal.entries import Kind, batch_of, encode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, start_of
@@ -16,7 +15,7 @@ from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, Store
 from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_rpc.journal_convert import chunk_to_pb, log_to_pb
 
-from aquifer_admin.services.connection import Peer
+from aquifer_admin.services.metadata import Metadata
 
 _PART_BYTES: Final = 1 << 20
 _CHUNK_ENTRIES: Final = 2_000
@@ -31,7 +30,7 @@ class GenerationWriter:
 
     def __init__(
         self,
-        metadata: Peer,
+        metadata: Metadata,
         mirror: JournalMirror | None,
         *,
         version: int,
@@ -95,9 +94,8 @@ class GenerationWriter:
             await self._mirror.put(name, written.data)
         if is_last:
             self._part.head.sequence, self._part.head.hash = written.head
-        peer = self._metadata
-        method = ClusterRecoveryServiceStub(peer.channel).RestoreJournal
-        await peer.ask(method, self._part, timeout_s=max(peer.timeout_s, _MIN_TIMEOUT_S))
+        timeout_s = max(self._metadata.timeout_s, _MIN_TIMEOUT_S)
+        await self._metadata.restore_journal.within(timeout_s).send(self._part)
         self._start_part()
 
     def _start_part(self) -> None:

@@ -1,0 +1,50 @@
+"""What a recovery reads from and writes to."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol, Self
+
+from aquifer_client.journal.mirror import GrpcJournalMirror
+from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_client.wal import GrpcWalStore
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.store import JournalMirror, JournalStore
+
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.storage import Storage
+
+
+class StoredFiles(Protocol):
+    """The WAL files of one namespace."""
+
+    async def scan(self) -> Sequence[WalFile]:
+        """Lists them, without their partitions."""
+
+    async def partitions(self, file: WalFileId) -> Sequence[TopicIdPartition]:
+        """The partitions in a file's footer."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Clients:
+    """`mirror_of` takes a cluster id, and `files_of` a WAL namespace."""
+
+    metadata: Metadata
+    storage: Storage
+    journal: JournalStore
+    mirror_of: Callable[[str], JournalMirror]
+    files_of: Callable[[str], StoredFiles]
+
+    @classmethod
+    def of(cls, session: Session) -> Self:
+        """Those of a session's services."""
+        metadata, storage = session.metadata, session.storage
+        return cls(
+            metadata=metadata,
+            storage=storage,
+            journal=GrpcJournalStore(metadata.connection),
+            mirror_of=partial(GrpcJournalMirror, storage.connection),
+            files_of=partial(GrpcWalStore, storage.connection),
+        )
