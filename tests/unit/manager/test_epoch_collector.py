@@ -1,0 +1,162 @@
+"""Which WAL files and mirror objects `EpochCollector` deletes, and in which order (rule J6)."""
+
+from collections import defaultdict
+from itertools import count
+
+import pytest
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.errors import UnavailableError
+from aquifer_core.journal.logs import wal_namespace
+from aquifer_core.journal.store import EpochUse, MirrorObject
+from aquifer_manager.domain.wal_epochs import EpochCollector
+from fixtures.broker.logs import ManualClock
+
+
+class Folder:
+    """The WAL files of a namespace, or a mirror. Deletions fail after `deletions_left`."""
+
+    def __init__(self):
+        self.stored = {}
+        self.listings = 0
+        self.deletions_left = float("inf")
+
+    async def scan(self):
+        self.listings += 1
+        return list(self.stored.values())
+
+    objects = scan
+
+    async def delete(self, names):
+        if not self.deletions_left:
+            raise UnavailableError("the store is unreachable")
+        self.deletions_left -= 1
+        for each in names:
+            self.stored.pop(each, None)
+
+
+class World:
+    def __init__(self, scan_interval_s=600):
+        folders = defaultdict(Folder)
+        self.files, self.mirror = folders[wal_namespace("c")], folders["c"]
+        self.folders, self.clock = folders, ManualClock()
+        self.collector = EpochCollector(
+            self._read_use,
+            folders.__getitem__,
+            folders.__getitem__,
+            clock=self.clock,
+            scan_interval_s=scan_interval_s,
+        )
+        self._use, self._sequences = None, count()
+
+    def upload(self, *epochs):
+        """A file and a mirror object in each."""
+        for epoch in epochs:
+            file = WalFileId(epoch, 1, 1, next(self._sequences))
+            self.files.stored[file] = WalFile(
+                id=file, size_bytes=10, created_ms=self.clock.now_ms()
+            )
+            name = MirrorObject(epoch, 0, 2, file.sequence)
+            self.mirror.stored[name] = name
+
+    async def collect(self, use):
+        """Returns the epochs that are left."""
+        self._use = use
+        await self.collector.collect()
+        left = {each.epoch for each in self.files.stored}
+        assert {each.wal_epoch for each in self.mirror.stored} == left
+        return left
+
+    async def _read_use(self):
+        if isinstance(self._use, Exception):
+            raise self._use
+        return self._use
+
+
+def use(floor, *used, cluster_id="c"):
+    return EpochUse(cluster_id=cluster_id, floor=floor, used=frozenset(used))
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+async def test_an_epoch_stays_while_it_is_above_the_floor_or_within_a_chunk(world):
+    world.upload(1, 2, 3, 4, 5, 6)
+    assert await world.collect(use(5, (2, 4))) == {2, 3, 4, 6}
+    assert await world.collect(use(5, (4, 6))) == {4, 6}
+    assert await world.collect(use(6)) == set()
+    assert world.files.listings == 1
+
+
+async def test_a_late_file_goes_with_the_next_listing(world):
+    world.upload(1)
+    await world.collect(use(1))
+    world.upload(1, 2)
+    assert await world.collect(use(1)) == {1, 2}
+    await world.clock.sleep(60)
+    assert await world.collect(use(1)) == {2}
+
+
+async def test_an_earlier_permission_deletes_nothing_while_the_use_is_unknown_or_has_grown(world):
+    world.upload(1)
+    world.mirror.deletions_left = 0
+    with pytest.raises(UnavailableError, match="store"):
+        await world.collect(use(1))
+    world.mirror.deletions_left = float("inf")
+
+    with pytest.raises(UnavailableError, match="database"):
+        await world.collect(UnavailableError("the database is unreachable"))
+    for now in (None, use(0), use(1, (0, 1))):
+        assert await world.collect(now) == {1}
+    assert await world.collect(use(1)) == set()
+
+
+@pytest.mark.parametrize(("deletions", "left"), [(0, 601), (1, 101), (2, 1)])
+async def test_a_failed_deletion_leaves_no_entry_without_its_file_and_is_continued(
+    world, deletions, left
+):
+    world.upload(*[1] * 600, 2)
+    world.files.deletions_left = deletions
+    with pytest.raises(UnavailableError):
+        await world.collect(use(2))
+    assert not world.mirror.stored
+    assert world.collector.files == len(world.files.stored) == left
+
+    world.files.deletions_left = float("inf")
+    assert await world.collect(use(2)) == set()
+    assert (world.collector.deleted_files, world.files.listings) == (601, 1)
+
+
+async def test_the_use_of_another_cluster_is_not_applied_to_the_last_listing(world):
+    world.upload(1)
+    await world.collect(use(0))
+    assert await world.collect(use(9, cluster_id="other")) == {1}
+    assert world.collector.deleted_files == 0
+    assert world.folders[wal_namespace("other")].listings == 1
+
+
+@pytest.mark.parametrize(
+    ("floor", "scan_interval_s", "pause_s"),
+    [(1, 600, 4), (0, 600, 60), (0, 2, 2)],
+    ids=["by size", "unchanged use", "interval"],
+)
+async def test_listings_are_spaced(floor, scan_interval_s, pause_s):
+    world = World(scan_interval_s)
+    world.upload(*[9] * 200)
+    await world.collect(use(0))
+    for waited_s, listings in ((pause_s - 1, 1), (1, 2)):
+        await world.clock.sleep(waited_s)
+        await world.collect(use(floor))
+        assert world.files.listings == listings
+
+
+async def test_the_figures_cover_what_is_left(world):
+    collector = world.collector
+    for epoch in (1, 2, 3):
+        world.upload(epoch)
+        await world.clock.sleep(1)
+    await world.collect(use(1))
+    assert (collector.files, collector.size_bytes, collector.oldest_age_ms) == (2, 20, 2000)
+    await world.collect(use(3))
+    assert (collector.files, collector.size_bytes, collector.oldest_age_ms) == (0, 0, 0)
