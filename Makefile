@@ -8,7 +8,7 @@ UNPINNED_ON_MACOS := argon2-cffi-bindings|cryptography|google-re2
 PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constraints-macos.txt,-c constraints.txt)
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
-SOURCES := libs services clients deploy tests protos/generate.py
+SOURCES := .ci libs services clients deploy tests protos/generate.py
 TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
 DATA ?= data
 BROKERS ?=
@@ -24,6 +24,7 @@ RERUNS := $(if $(filter true,$(CI)),0,1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
 PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs
+REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
 
@@ -76,10 +77,10 @@ check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
 test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
-	$(RUN) $(BIN)/pytest $(PARALLEL) --quick $(ARGS)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
 test-slow: setup ## All other tests except soak and images; some need Java, Go, Node.js, MinIO or helm
-	$(RUN) $(BIN)/pytest $(PARALLEL) -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY)
-	$(RUN) $(BIN)/pytest $(PARALLEL) -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/slow.xml -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/alone.xml -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY)
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients
@@ -106,10 +107,10 @@ demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (ne
 demo-diskless: setup ## Compare classic, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
 up: setup ## Start a local cluster and its console in the background (DATA=folder, BROKERS=3, PORT_OFFSET=10000, STORE=minio|azurite|fake-gcs|existing, DATABASE=existing)
-	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data $(DATA) $(if $(BROKERS),--brokers $(BROKERS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
+	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data "$(DATA:~/%=$(HOME)/%)" $(if $(BROKERS),--brokers $(BROKERS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop the local cluster
-	$(RUN) $(BIN)/aquifer-standalone down --data $(DATA)
+	$(RUN) $(BIN)/aquifer-standalone down --data "$(DATA:~/%=$(HOME)/%)"
 status: setup ## Show the local cluster's processes and addresses
-	$(RUN) $(BIN)/aquifer-standalone status --data $(DATA)
+	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
 .PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status

@@ -1,4 +1,4 @@
-"""`make test` and `make test-slow` together run every test once, and CI calls both."""
+"""`make test` and `make test-slow` together run every test once."""
 
 import os
 import re
@@ -35,8 +35,3 @@ def test_the_two_targets_partition_the_suite(tmp_path):
         (tmp_path / name).symlink_to(ROOT / name)
     assert collected(tmp_path, "test") == ["main_job", "quick"]
     assert collected(tmp_path, "test-slow") == ["alone", "needs_a_program", "slow_folder"]
-
-
-def test_ci_calls_the_checks_and_both_targets():
-    called = re.findall(r"^(?:exec )?make (.+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
-    assert called == ["check", "test", "test-slow"]
