@@ -107,6 +107,3 @@ async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> l
             return found
         last = page.states[-1]
         after = state_pb2.ShareState(topic_id=last.topic_id, partition=last.partition)
-
-
-Position = GroupOffset

@@ -1,12 +1,11 @@
 """Says what a partition waits for before it releases its WAL files."""
 
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Final
 
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.wal import PinReason
 
-from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.journal import read_pins
 
@@ -72,13 +71,3 @@ def pin_from_pb(
         waiting_for=texts.get(pins.reason, "").format(topic_id=where.topic_id),
         files=files,
     )
-
-
-async def read_leader_pins(session: Session) -> list[Document]:
-    """`leader_pins` as rows."""
-    return list(map(asdict, await leader_pins(session)))
-
-
-def pin_document(pins: pb.ListJournalPinsResponse) -> Document:
-    """One partition, without the number of its files."""
-    return {key: each for key, each in asdict(pin_from_pb(pins, None)).items() if key != "files"}
