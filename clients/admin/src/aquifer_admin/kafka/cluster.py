@@ -299,7 +299,7 @@ async def connect(session: Session, settings: ClientSettings) -> AsyncIterator[K
     if not settings.bootstrap:
         snapshot = await _snapshot(session)
         listeners, cluster_id = _listeners(snapshot), snapshot.cluster_id
-        hint = "see `aquifer topics list` and `aquifer topics create`, or pass --bootstrap for Apache Kafka"
+        hint = "see `aquifer topics list` and `aquifer topics create TOPIC`, or pass --bootstrap for Apache Kafka"
     unreachable: list[AquiferError] = []
     for listener, seeds in listeners.items():
         security = Security(settings.security, options.tls, listener)

@@ -52,7 +52,7 @@ _KINDS: Final[Mapping[int, _Kind]] = {
     ),
     KafkaError.SASL_AUTHENTICATION_FAILED: _LOGIN,
     KafkaError._AUTHENTICATION: _LOGIN,
-    KafkaError._BAD_MSG: (CorruptRecordError, None, "run `aquifer scrub` on the topic"),
+    KafkaError._BAD_MSG: (CorruptRecordError, None, "run `aquifer scrub TOPIC`"),
     KafkaError._INVALID_ARG: (
         InvalidConfigurationError,
         None,

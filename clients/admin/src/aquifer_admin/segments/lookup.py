@@ -136,7 +136,7 @@ def _check_id(segment_id: str) -> None:
     try:
         KafkaUuid.parse(segment_id)
     except InvalidRequestError as error:
-        raise UsageError(f"{error.message}; `aquifer segments list` shows ids") from error
+        raise UsageError(f"{error.message}; `aquifer segments list TOPIC` shows ids") from error
 
 
 def _unknown_segment(segment_id: str) -> RemoteResourceNotFoundError:
