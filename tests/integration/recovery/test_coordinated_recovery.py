@@ -4,7 +4,6 @@ from functools import partial
 
 import builders
 import pytest
-from aquifer_admin.services.connection import Role
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.node import bootstrap
@@ -27,7 +26,7 @@ class Cluster(ClusterWithCoordinator):
     async def store_uncommitted_batch(self):
         [node] = self.nodes.values()
         async with self.session() as session:
-            storage = session.peer(Role.STORAGE)
+            storage = session.storage
             bucket = LostCluster(
                 self.store, storage.address, storage.connection, node.view.cluster_id
             )
@@ -108,7 +107,7 @@ async def test_a_rehearsal_serves_the_records_around_gaps_and_none_that_may_be_a
 ):
     partition = builders.topic_id_partition("t")
     async with Cluster(tmp_path, metadata_dsn) as cluster, cluster.session() as session:
-        storage = session.peer(Role.STORAGE)
+        storage = session.storage
         lost = LostCluster(cluster.store, storage.address, storage.connection)
         doubtful = client_batch(producer=7, transactional=True)
         stored = await lost.upload(partition, client_batch(), doubtful, client_batch())

@@ -8,7 +8,6 @@ import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_admin.services.connection import Role
 from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidConfigurationError
@@ -158,7 +157,7 @@ async def test_without_a_manifest_nothing_expires_until_confirmed(cluster):
         type=manager_pb2.TASK_TYPE_EXPIRATION,
     )
     async with cluster.session() as session:
-        manager = RemoteLogManagerServiceStub(session.peer(Role.MANAGER).channel)
+        manager = RemoteLogManagerServiceStub(session.manager.channel)
         assert not (await eventually(lambda: call_unary(manager.RunTask, request))).actions
 
     preview = await eventually(lambda: cluster.json(PREVIEW))

@@ -7,7 +7,6 @@ import shutil
 import builders
 import psycopg
 import pytest
-from aquifer_admin.services.connection import Role
 from confluent_kafka import KafkaError, Producer
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import in_thread
@@ -176,7 +175,7 @@ async def test_consumers_and_tiering_pass_a_gap_in_the_journal(
         ClusterWithCoordinator(tmp_path, metadata_dsn) as cluster,
         cluster.session() as session,
     ):
-        storage = session.peer(Role.STORAGE)
+        storage = session.storage
         lost = LostCluster(cluster.store, storage.address, storage.connection)
         stored = await lost.upload(partition, *(client_batch() for _ in offsets))
         await lost.mirrored(partition, *map(placed, stored, offsets))

@@ -13,7 +13,6 @@ from aquifer.metadata.v1.metadata_topic_record_pb2 import (
 )
 from aquifer.metadata.v1.metadata_topic_service_pb2 import BeginMetadataExportRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_admin.services.connection import Role
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
@@ -124,7 +123,7 @@ async def test_a_manager_rejects_brokers_of_the_other_back_end(cluster, manager_
     await cluster.start()
     async with cluster.session() as session:
         client = ManagerClient(
-            session.peer(Role.MANAGER).channel,
+            session.manager.channel,
             broker_id=1,
             incarnation=KafkaUuid.random(),
             uses_metadata_topic=manager_class == GRPC_MANAGER,

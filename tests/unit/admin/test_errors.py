@@ -2,7 +2,8 @@
 
 import pytest
 from aquifer_admin import cli
-from aquifer_admin.services.connection import ConnectionOptions, Role, Session, cause
+from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_admin.services.peer import Role, cause
 from aquifer_core.errors import (
     DeadlineExceededError,
     ErrorReason,
@@ -153,7 +154,7 @@ async def test_a_located_error_keeps_class_reason_and_metadata() -> None:
         metadata=("m:1",), manager=("a:1", "b:2"), storage=("s:1",), timeout_s=1
     )
     async with Session(options) as session:
-        peer = session.peer(Role.MANAGER)
+        peer = session.manager
         error = StaleLeaderEpochError("epoch 3 < 4\nrefresh", metadata={"given": "3"})
         located = peer.located(error)
         assert located == StaleLeaderEpochError(
@@ -177,4 +178,4 @@ async def test_replicas_are_asked_one_by_one_and_connected_once() -> None:
         replicas = session.replicas(Role.MANAGER)
         assert [peer.address for peer in replicas] == ["a:1", "b:2"]
         assert session.replicas(Role.MANAGER) == replicas
-        assert session.peer(Role.METADATA) is session.replicas(Role.METADATA)[0]
+        assert session.metadata is session.replicas(Role.METADATA)[0]

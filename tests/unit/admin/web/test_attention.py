@@ -2,7 +2,7 @@
 
 from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.reader import Health
-from aquifer_admin.services.connection import Role
+from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
 from aquifer_core.health.findings import FindingCode
 

@@ -26,11 +26,6 @@ T = TypeVar("T")
 _MAX_CONCURRENT_CALLS = 16
 
 
-async def read_snapshot(peer: Any) -> cluster_pb2.ClusterSnapshot:
-    """The state of the cluster now."""
-    return await Metadata.snapshot(peer)
-
-
 def has_broker_nodes(snapshot: cluster_pb2.ClusterSnapshot) -> bool:
     """Whether one has ever registered. The list of brokers does not say: a stateless one leaves it when it stops."""
     return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)

@@ -1,18 +1,10 @@
 """Resolves topic names across all clusters that share the services."""
 
-from typing import Annotated
-
-import typer
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 
 from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, topic_in
 from aquifer_admin.services.connection import Session
-
-TopicIdOption = Annotated[
-    str | None,
-    typer.Option("--topic-id", metavar="ID", help="Selects the topic when several have its name."),
-]
 
 # A listing reads every manifest.
 _LISTING_S = 600.0

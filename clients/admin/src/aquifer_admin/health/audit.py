@@ -13,8 +13,9 @@ from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
 
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import Role, is_unsupported
 
 _LISTING_S: Final = 300.0
 

@@ -8,8 +8,9 @@ from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import failed_check
-from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import Role, is_unsupported
 
 _REMEDY = "synchronize the clocks"
 

@@ -13,7 +13,8 @@ from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import State, failed_check, probe
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Role
 from aquifer_admin.wal.journal import read_shards
 
 _STALLED_MS: Final = 300_000

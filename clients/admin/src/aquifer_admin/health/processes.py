@@ -13,7 +13,8 @@ from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
 
-from aquifer_admin.services.connection import Peer, Role, Session, cause
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Peer, Role, cause
 from aquifer_admin.services.storage import Storage
 
 # A broker's overall status is NOT_SERVING while it catches up, although it is not down.

@@ -10,7 +10,8 @@ from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import BrokerState, State
-from aquifer_admin.services.connection import Session, is_unsupported
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import is_unsupported
 
 _MAX_LINES: Final = 20
 _CAP: Final = "diskless.wal.max.puts.per.second"

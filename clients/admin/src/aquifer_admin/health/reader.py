@@ -42,7 +42,8 @@ from aquifer_admin.health.tiering import (
     tiering_totals,
 )
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Role
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

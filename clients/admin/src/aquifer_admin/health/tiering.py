@@ -16,7 +16,8 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_admin.cluster.managed import Listing, ManagedPartition
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.output.values import counted
-from aquifer_admin.services.connection import Role, Session, is_unsupported
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Role, is_unsupported
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 
 _OVERDUE_MS: Final = 3_600_000
@@ -59,11 +60,15 @@ def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding
             f"it is retried, and records stay on the brokers. Ask `aquifer why {shell_arguments(topic)}`, or run `aquifer store check`",
             failures,
         )
-    if names := [each.name for each in partitions if each.state.paused]:
+    if paused := [each for each in partitions if each.state.paused]:
+        names = [each.name for each in paused]
+        # Resuming a topic does not end the pause of one of its partitions.
+        is_own = any(each.HasField("partition") for each in paused[0].state.pauses)
+        target = shell_arguments(*(names[0] if is_own else names[0][:1]))
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
             f"tiering is paused for {counted(len(names), 'partition')}",
-            f"their local logs grow until you run `aquifer partitions resume {shell_arguments(names[0][0])}`",
+            f"their local logs grow until you run `aquifer partitions resume {target}`",
             names,
         )
     if names := [each.name for each in partitions if each.state.copy_lag_ms > _OVERDUE_MS]:

@@ -12,10 +12,7 @@ from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 from aquifer_admin.services.broker import Broker
 from aquifer_admin.services.manager import Manager
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import Peer as Peer  # noqa
-from aquifer_admin.services.peer import Role as Role
-from aquifer_admin.services.peer import cause as cause
-from aquifer_admin.services.peer import is_unsupported as is_unsupported
+from aquifer_admin.services.peer import Peer, Role
 from aquifer_admin.services.storage import Storage
 
 _CLIENTS: dict[Role | None, type[Peer]] = {

@@ -13,7 +13,8 @@ import typer
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.services.connection import ConnectionOptions, Role, Session
+from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_admin.services.peer import Role
 from aquifer_admin.terminal.render import Report, emit
 from aquifer_admin.terminal.units import seconds
 

@@ -7,7 +7,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_admin.services.connection import cause
+from aquifer_admin.services.peer import cause
 from aquifer_admin.traces import protocol
 from aquifer_admin.traces.protocol import Query, Req, Res, Search
 from aquifer_admin.traces.values import Activity, RelatedTrace, TraceDetail, TraceSummary

@@ -6,7 +6,7 @@ from aquifer_core.health.findings import Finding, FindingCode, errors_first
 
 from aquifer_admin.health.processes import ServiceState, service_findings
 from aquifer_admin.health.reader import Health
-from aquifer_admin.services.connection import Role
+from aquifer_admin.services.peer import Role
 
 
 def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:

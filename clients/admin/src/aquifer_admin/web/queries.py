@@ -21,7 +21,8 @@ from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.segments.explanations import Explanation, read_explanations
-from aquifer_admin.services.connection import Role, Session
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Role
 from aquifer_admin.wal.journal import read_shards
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings

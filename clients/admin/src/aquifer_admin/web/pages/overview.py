@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from aquifer_admin.services.connection import Role
+from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.paging import page_of
 from aquifer_admin.web.queries import Queries
