@@ -318,6 +318,23 @@ async def test_a_database_supplies_what_the_mirror_lacks(cluster, lost):
         assert await cluster.entries() == entries
 
 
+async def test_the_rounds_of_a_corrupt_last_object_outlive_the_database_that_had_them(
+    cluster, lost
+):
+    await cluster.json(APPLY)
+    shard, shards = await cluster.own_shard(), await cluster.journal.describe()
+    lost.head, lost.term, lost.wal_epoch = shard.head, shard.term, shards.wal_epoch
+    second, first = await lost.upload(T, *[client_batch()] * 2)
+    entries = [placed(first, 0), placed(second, 1)]
+    await cluster.journal.append(Lease(0, shard.term), shard.head, lost.order(T, *entries))
+    lost.head = shard.head
+    (await lost.mirrored(T, *entries)).write_bytes(b"rot")
+
+    for _ in range(2):
+        await cluster.json(APPLY, exit_code=1)
+        assert await cluster.entries() == entries
+
+
 async def test_a_rehearsal_writes_only_its_database(
     cluster, lost, tmp_path, postgres_dsn, metadata_template
 ):

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.journal.entries import Bounds, Kind, decode_floor
-from aquifer_core.journal.generations import SEALING_TERM, generation_of, start_of
+from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, generation_of, start_of
 from aquifer_core.journal.logs import ONLY_SHARD, LogKey
 from aquifer_core.journal.rounds import Round, decode_rounds
 from aquifer_core.journal.store import JournalMirror, JournalStore, MirrorObject
@@ -41,6 +41,11 @@ class Generation:
     def is_empty(self) -> bool:
         """Whether no round was found."""
         return not self._runs
+
+    @property
+    def last_sequence(self) -> int:
+        """Of the rounds that were found; 0 if none."""
+        return max((last for _, last, _ in self._runs), default=0)
 
     def add(self, rounds: Sequence[Round], spool: Spool) -> None:
         """Takes consecutive rounds, in any order of calls. Raises `CorruptDataError`."""
@@ -86,7 +91,7 @@ async def read_journal(
 
     Args:
         mirror: The cluster's.
-        database: Its journal, if it is the same cluster's. It may have rounds that were never mirrored.
+        database: Its journal, if it is the same cluster's. It may have rounds after the last readable one of the mirror.
         spool: An empty one.
         may_write: Whether to mirror those rounds. A repeat needs them, and the rebuild deletes them from the database.
     """
@@ -135,12 +140,15 @@ async def _read_database(
     mirror: JournalMirror | None,
     mirrored: int,
 ) -> None:
+    readable = found.last_sequence
     try:
         async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
             async for each in rounds:
                 found.add([each], spool)
-                if mirror is not None and (sequence := each.head.sequence) > mirrored:
-                    name = MirrorObject(each.wal_epoch, ONLY_SHARD, each.term, sequence)
+                if mirror is not None and (sequence := each.head.sequence) > readable:
+                    # A corrupt object keeps its name, so the copies of its rounds need others.
+                    term = each.term if sequence > mirrored else REBUILD_TERM
+                    name = MirrorObject(each.wal_epoch, ONLY_SHARD, term, sequence)
                     await mirror.put(name, each.data)
     except CorruptDataError as error:
         found.damage.append(f"the journal in the database is corrupt: {error.message}")
