@@ -60,7 +60,7 @@ _JOURNAL = (
     _PARTITION[-1],
 )
 _DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
-_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss`."
+_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
 _CLUSTER = (
     Column(key="cluster_id", header="CLUSTER ID"),
     Column(key="source", header="SETTINGS FROM"),
@@ -162,7 +162,7 @@ async def confirm(
     elif write:
         summary = f"Expiration resumed for {len(resumed)} of {len(paused)} topics."
     else:
-        summary = "Expiration is still paused. Correct retention with `aquifer topics alter`, then repeat with --apply."
+        summary = "Expiration is still paused. Correct retention with `aquifer topics alter TOPIC --set retention.ms=DURATION`, then repeat with --apply."
     return Report(
         document={"ok": not failed, "applied": write, "resumed": resumed, "partitions": rows},
         body=stacked(table("Retention deletes", _EXPIRING, rows), summary),

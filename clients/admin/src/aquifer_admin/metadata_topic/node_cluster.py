@@ -51,7 +51,7 @@ class ClusterMove:
         counts: dict[TopicIdPartition, int] = {}
         if state_of(topic) is TopicState.IMPORTING:
             raise wrong_backend(
-                "an import is unfinished; run `aquifer metadata import --apply` first"
+                "an import is unfinished; run `aquifer metadata import --apply --bootstrap-server HOST:PORT` first"
             )
         if topic is not None and state_of(topic) is not TopicState.EXPORTING:
             self._config.check_matches(topic)
