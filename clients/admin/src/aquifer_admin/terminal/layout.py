@@ -13,6 +13,8 @@ from rich.segment import Segment
 from rich.style import Style
 from rich.text import Text
 
+from aquifer_admin.terminal.prose import COMMAND_START, wrapped
+
 _GAP: Final = "  "
 _INDENT: Final = 4
 _NARROWEST_TEXT: Final = 36
@@ -68,7 +70,11 @@ class FittedTable:
             yield from self._lines(cells, widths)
             if rest := [self._labelled(each, row[each]) for each in below if _has_value(row[each])]:
                 text = Text(_GAP, overflow="fold").join(rest)
-                yield Padding(text, (0, 0, 0, _INDENT), expand=False)
+                if COMMAND_START in text.plain:
+                    for line in wrapped(text.plain, options.max_width - _INDENT):
+                        yield from (Segment(" " * _INDENT + line), Segment.line())
+                else:
+                    yield Padding(text, (0, 0, 0, _INDENT), expand=False)
 
     def _plan(self, width: int) -> dict[int, int]:
         """The columns that stay in the row, with their widths."""
@@ -136,6 +142,8 @@ class FittedTable:
 
 
 def _wrapped(console: Console, cell: Cell, width: int) -> Cell:
+    if any(COMMAND_START in each for each in cell.lines):
+        return Cell([line for each in cell.lines for line in wrapped(each, width)], cell.is_bad)
     lines = Text("\n".join(cell.lines)).wrap(console, width, overflow="fold")
     return Cell([each.plain.rstrip() for each in lines], cell.is_bad)
 

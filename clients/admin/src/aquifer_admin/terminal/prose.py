@@ -9,8 +9,8 @@ from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.text import Text
 
-_COMMAND_START: Final = "`aquifer"
-_WORD: Final = re.compile(rf"(?:{_COMMAND_START}[^`]*`|\S)+")
+COMMAND_START: Final = "`aquifer"
+_WORD: Final = re.compile(rf"(?:{COMMAND_START}[^`]*`|\S)+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Prose:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         text = escaped(self.text)
-        if _COMMAND_START not in text:
+        if COMMAND_START not in text:
             yield Text(text, self.style)
             return
         for line in wrapped(text, options.max_width):

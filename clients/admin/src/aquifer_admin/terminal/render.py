@@ -30,6 +30,7 @@ from aquifer_admin.output.values import as_text
 from aquifer_admin.terminal.errors import print_error
 from aquifer_admin.terminal.escaping import EscapingConsole
 from aquifer_admin.terminal.layout import Cell, FittedTable, Heading
+from aquifer_admin.terminal.prose import Prose
 
 _WIDTH_WITHOUT_TERMINAL = 120
 
@@ -77,7 +78,7 @@ def table(
     return Group(
         Text(escaped(title), style="table.title"),
         FittedTable(headings, cells),
-        *([] if caption is None else [Text(escaped(caption), style="table.caption")]),
+        *([] if caption is None else [Prose(caption, "table.caption")]),
     )
 
 
@@ -100,14 +101,14 @@ def details(title: str, columns: Sequence[Column], document: Document) -> Render
 
 def sentences(texts: Sequence[str]) -> RenderableType:
     """Each text on lines of its own."""
-    return Group(*(Text(escaped(each)) for each in texts))
+    return Group(*map(Prose, texts))
 
 
 def stacked(*parts: RenderableType) -> RenderableType:
     """Stacks parts with blank lines between them. Strings are not parsed as markup."""
     spaced: list[RenderableType] = []
     for part in parts:
-        spaced.extend((Text(escaped(part)) if isinstance(part, str) else part, Text()))
+        spaced.extend((Prose(part) if isinstance(part, str) else part, Text()))
     return Group(*spaced[:-1])
 
 
@@ -133,7 +134,7 @@ def _write(report: Report, *, as_json: bool) -> None:
     if as_json:
         print(json.dumps(report.document, indent=2))
         return
-    _console(stderr=False).print(report.body)
+    _console(stderr=False).print(stacked(report.body), crop=False)
 
 
 def progress_by_bytes() -> AbstractContextManager[Progress]:
