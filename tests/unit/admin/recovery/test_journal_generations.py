@@ -179,3 +179,15 @@ async def test_a_repeat_keeps_what_the_database_had_of_a_corrupt_last_object(los
         assert lost.database.entries() == [*lost.entries, *tail]
         if loses_database:
             lost.lose_database()
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+async def test_a_repeat_keeps_what_the_database_had_of_an_earlier_object(lost, is_missing):
+    lost.database.journal.kept = lost.bucket.rounds()
+    lost.bucket.stored[lost.objects[1]] = CORRUPT
+    if is_missing:
+        del lost.bucket.stored[lost.objects[1]]
+    for _ in range(2):
+        assert (await lost.rebuild()).journal.partitions[0].gaps == []
+        assert lost.database.entries() == lost.entries
+        lost.lose_database()

@@ -91,7 +91,7 @@ async def read_journal(
 
     Args:
         mirror: The cluster's.
-        database: Its journal, if it is the same cluster's. It may have rounds after the last readable one of the mirror.
+        database: Its journal, if it is the same cluster's. It may have rounds that cannot be read from the mirror.
         spool: An empty one.
         may_write: Whether to mirror those rounds. A repeat needs them, and the rebuild deletes them from the database.
     """
@@ -140,12 +140,14 @@ async def _read_database(
     mirror: JournalMirror | None,
     mirrored: int,
 ) -> None:
-    readable = found.last_sequence
+    readable, missing = found.last_sequence, found.missing_rounds(deletable=False)
     try:
         async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
             async for each in rounds:
                 found.add([each], spool)
-                if mirror is not None and (sequence := each.head.sequence) > readable:
+                sequence = each.head.sequence
+                is_only_copy = sequence > readable or any(sequence in gap for gap in missing)
+                if mirror is not None and is_only_copy:
                     # A corrupt object keeps its name, so the copies of its rounds need others.
                     term = each.term if sequence > mirrored else REBUILD_TERM
                     name = MirrorObject(each.wal_epoch, ONLY_SHARD, term, sequence)
