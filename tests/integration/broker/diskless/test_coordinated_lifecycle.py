@@ -97,6 +97,7 @@ async def test_the_mode_is_fixed_at_creation_and_tools_converge(coordinated_clus
     await eventually(has_converged)
 
 
+@pytest.mark.short_wal_epochs
 async def test_the_commands_follow_the_coordinators(coordinated_cluster, command):
     cluster = coordinated_cluster
     await cluster.stop_coordinator()
@@ -125,6 +126,7 @@ async def test_the_commands_follow_the_coordinators(coordinated_cluster, command
     assert (await command.json("scrub", "t"))["wal_findings"] == []
 
 
+@pytest.mark.short_wal_epochs
 async def test_an_undo_returns_every_record_and_a_final_deletion_frees_everything(
     coordinated_cluster, command
 ):
@@ -150,6 +152,7 @@ async def test_an_undo_returns_every_record_and_a_final_deletion_frees_everythin
     assert await is_empty(cluster, "coordinated_log")
 
 
+@pytest.mark.short_wal_epochs
 async def test_a_marker_after_the_last_segment_is_tiered_too(coordinated_cluster):
     """DL-63: it would keep its epoch, with the files of all other partitions."""
     cluster = coordinated_cluster
@@ -174,6 +177,7 @@ async def test_a_marker_after_the_last_segment_is_tiered_too(coordinated_cluster
     assert await is_empty(cluster, "coordinated_chunk")
 
 
+@pytest.mark.short_wal_epochs
 async def test_a_new_home_tiers_old_records_without_waiting_again(coordinated_cluster):
     """DL-63: otherwise nothing is tiered while homes move more often than segments roll."""
     cluster = coordinated_cluster

@@ -51,7 +51,9 @@ async def cluster(tmp_path_factory, postgres_dsn, metadata_template):
         new_database(postgres_dsn, metadata_template) as dsn,
         pytest.MonkeyPatch.context() as patch,
     ):
-        async with running_coordinated_cluster(root, dsn, patch, brokers=()) as running:
+        async with running_coordinated_cluster(
+            root, dsn, patch, brokers=(), short_wal_epochs=True
+        ) as running:
             for node_id, zone in ZONES.items():
                 await running.start(node_id, broker_rack=zone)
             yield running
