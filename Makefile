@@ -18,7 +18,8 @@ STORE :=
 DATABASE :=
 PORT_OFFSET :=
 TARGETS := requests batches wal manifests
-JOBS ?= 2
+# For two cores: tests spend part of their time waiting for timers.
+JOBS ?= 3
 # CI gives no second attempt, so a flaky test fails it.
 RERUNS := $(if $(filter true,$(CI)),0,1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
