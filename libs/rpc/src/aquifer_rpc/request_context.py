@@ -75,6 +75,11 @@ def untraced() -> Iterator[None]:
         yield
 
 
+def is_routine(span: trace.Span) -> bool:
+    """Whether a span is exported only if it fails; see `telemetry.sampling`."""
+    return span.is_recording() and not span.get_span_context().trace_flags.sampled
+
+
 def current_trace_id() -> str:
     """Hex trace id of the current span, empty when there is none."""
     context = trace.get_current_span().get_span_context()

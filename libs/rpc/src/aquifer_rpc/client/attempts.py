@@ -114,6 +114,8 @@ class Attempts:
             decoded = cut
         if decoded.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             self._endpoints.mark_down(endpoint)
+            if self._endpoints.may_be_starting:
+                self._record.awaiting_start(decoded)
         self._membership.failed(decoded)
         return decoded
 

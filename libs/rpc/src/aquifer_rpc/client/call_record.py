@@ -11,7 +11,7 @@ from opentelemetry import metrics, trace
 from opentelemetry.trace import SpanKind
 
 from aquifer_rpc.errors import code_of
-from aquifer_rpc.request_context import outgoing_metadata
+from aquifer_rpc.request_context import is_routine, outgoing_metadata
 from aquifer_rpc.telemetry import semconv
 
 _TRACER: Final = trace.get_tracer("aquifer_rpc")
@@ -40,6 +40,7 @@ class CallRecord:
         )
         self.metadata: Final = tuple(outgoing_metadata(self._span))
         self._started_s = time.perf_counter()
+        self._expected: AquiferError | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -59,13 +60,18 @@ class CallRecord:
             self._span.set_attribute(semconv.RPC_CODE.key, code.value[0])
             if isinstance(exc, AquiferError):
                 self._span.set_attribute(semconv.ERROR_REASON.key, exc.reason.value)
-            if code not in (StatusCode.OK, StatusCode.CANCELLED):
+            if code not in (StatusCode.OK, StatusCode.CANCELLED) and exc is not self._expected:
                 self._span.set_status(trace.StatusCode.ERROR, code.name)
         self._span.end()
 
     def attempting(self, target: str) -> None:
         """Records the address of the current attempt."""
         self._span.set_attribute(semconv.ENDPOINT.key, target)
+
+    def awaiting_start(self, error: AquiferError) -> None:
+        """The service has yet to start. That is no failure of a routine call, which will be repeated."""
+        if is_routine(self._span):
+            self._expected = error
 
     def retrying(self, error: AquiferError, attempt: int, pause_s: float) -> None:
         _RETRIES.add(

@@ -4,9 +4,12 @@ import hashlib
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 import grpc.aio
+
+START_S: Final = 120.0
+"""How long a service that has never answered a channel is taken to be starting."""
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
@@ -40,6 +43,12 @@ class Endpoints:
         self._endpoints = tuple(endpoints)
         self._down_s = down_s
         self._next = 0
+        self._awaited_until_s = time.monotonic() + START_S
+
+    @property
+    def may_be_starting(self) -> bool:
+        """Whether the channel is new, and no call on it has succeeded."""
+        return time.monotonic() < self._awaited_until_s
 
     def __len__(self) -> int:
         return len(self._endpoints)
@@ -70,7 +79,7 @@ class Endpoints:
 
     def mark_up(self, endpoint: Endpoint) -> None:
         """Marks an endpoint as available."""
-        endpoint.down_until_s = 0.0
+        endpoint.down_until_s = self._awaited_until_s = 0.0
 
 
 def _weight(target: str, key: bytes) -> bytes:

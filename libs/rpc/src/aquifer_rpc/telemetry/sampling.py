@@ -21,6 +21,7 @@ from opentelemetry.sdk.trace.sampling import Decision, Sampler, SamplingResult, 
 from opentelemetry.trace import Link, SpanKind, TraceFlags, TraceState
 from opentelemetry.util.types import Attributes
 
+from aquifer_rpc.request_context import is_routine
 from aquifer_rpc.settings import TelemetrySettings
 from aquifer_rpc.telemetry import semconv, variables
 
@@ -41,7 +42,7 @@ def foreground() -> Iterator[None]:
 
 def outside_routine() -> Context | None:
     """The `context` for a span of real work: a new trace inside a routine span, otherwise the current one."""
-    return Context() if _is_routine(trace.get_current_span()) else None
+    return Context() if is_routine(trace.get_current_span()) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +98,7 @@ class WorkSampler(Sampler):
     ) -> SamplingResult:
         parent = trace.get_current_span(parent_context)
         above = parent.get_span_context()
-        if _is_routine(parent):
+        if is_routine(parent):
             decision = Decision.RECORD_ONLY
         elif above.is_valid and (self.rule.follows_parent or not above.is_remote):
             decision = Decision.RECORD_AND_SAMPLE if above.trace_flags.sampled else Decision.DROP
@@ -132,10 +133,6 @@ def current_rule() -> SamplingRule | None:
     """This process's rule; None if it exports no traces."""
     sampler = getattr(trace.get_tracer_provider(), "sampler", None)
     return sampler.rule if isinstance(sampler, WorkSampler) else None
-
-
-def _is_routine(span: trace.Span) -> bool:
-    return span.is_recording() and not span.get_span_context().trace_flags.sampled
 
 
 def _begins_routine(name: str, kind: SpanKind | None, attributes: Attributes) -> bool:

@@ -4,6 +4,7 @@ OpenTelemetry's SQLAlchemy instrumentation does not support SQLAlchemy 2.1 or la
 instrument only one engine of a process.
 """
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -82,5 +83,9 @@ def _fail(context: ExceptionContext) -> None:
 
 
 def _note_failure(span: Span, error: BaseException) -> None:
+    # psycopg may raise an AssertionError in place of a cancellation.
+    cause = error.__context__ if isinstance(error, AssertionError) else error
+    if isinstance(cause, asyncio.CancelledError | GeneratorExit):
+        return
     span.set_attribute("error.type", getattr(error, "sqlstate", None) or type(error).__name__)
     span.set_status(Status(StatusCode.ERROR, str(error)))
