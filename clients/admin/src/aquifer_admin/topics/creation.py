@@ -15,7 +15,6 @@ from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.kafka.failures import refusal
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
-from aquifer_admin.topics.defaults import read_registered_defaults
 from aquifer_admin.topics.local_retention import read_disk_notices
 
 _BROKER_RESOURCE: Final = 4
@@ -41,7 +40,10 @@ async def create_topic(
     snapshot = await session.metadata.snapshot()
     unknown = _left_to_brokers(new) if snapshot.brokers else set()
     if unknown:
-        unknown -= set(await read_registered_defaults(session.metadata, None) or ())
+        of_cluster = await session.metadata.describe_configs(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, accepts_omissions=True
+        )
+        unknown -= set(of_cluster.topic_defaults.configs)
     notices = []
     if unknown:
         try:
