@@ -41,7 +41,7 @@ def check_topic_unused(view: ClusterView) -> None:
     if state_of(find_metadata_topic(view.topics.values())) in (TopicState.NEW, TopicState.ACTIVE):
         raise InvalidConfigurationError(
             f"this cluster has its segment metadata in the metadata topic; {USE_TOPIC}."
-            " To change that, run `aquifer metadata import` afterwards"
+            " To change that, run `aquifer metadata import --bootstrap-server HOST:PORT` afterwards"
         )
 
 

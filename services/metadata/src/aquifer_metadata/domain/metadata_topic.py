@@ -51,7 +51,7 @@ def in_use_error(name: str, configs: Mapping[str, str]) -> InvalidRequestError |
         return None
     return InvalidRequestError(
         f"topic {name!r} holds the metadata of all remote segments and cannot be deleted or"
-        " repartitioned; move the metadata with `aquifer metadata import` first",
+        " repartitioned; move the metadata with `aquifer metadata import --bootstrap-server HOST:PORT` first",
         reason=ErrorReason.INVALID_TOPIC,
         metadata={"topic": name},
     )

@@ -86,7 +86,7 @@ class SqlMetadataTopicStore:
             if found is not None or await connection.scalar(_HAS_METADATA):
                 raise wrong_backend(
                     f"this cluster has its segment metadata in PostgreSQL; {USE_POSTGRESQL}."
-                    " To change that, run `aquifer metadata export` afterwards"
+                    " To change that, run `aquifer metadata export --bootstrap-server HOST:PORT` afterwards"
                 )
             await _check_name(connection, new.name)
             if not validate_only:

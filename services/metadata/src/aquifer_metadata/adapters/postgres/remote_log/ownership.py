@@ -66,5 +66,5 @@ class SqlSegmentOwnership:
         if await self._database.read(is_ours):
             raise wrong_backend(
                 f"this needs segment metadata in PostgreSQL, but the cluster uses the metadata topic ({state});"
-                " see remote.log.metadata.manager.class.name, or move it with `aquifer metadata import`"
+                " see remote.log.metadata.manager.class.name, or move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
             )
