@@ -51,4 +51,4 @@ def test_an_allowed_host_is_a_whole_name(text):
 def test_a_trace_viewer_is_an_http_url_without_credentials(text):
     with pytest.raises(UsageError, match="--trace-viewer") as raised:
         parse_viewer(text)
-    assert "secret" not in raised.value.message
+    assert "secret" not in str(raised.value)
