@@ -14,6 +14,7 @@ from aquifer_admin.services.connection import ConnectionOptions, Session
 from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.console import running_console
 
 KINDS = {
     "untiered": (),
@@ -43,7 +44,7 @@ async def follow_the_advice_to_tier(cluster, admin, tmp_path):
     (tmp_path / "prices").write_text(f"disk_per_gib_month = {2**30}")
     cost = ("cost", "day", "--prices", str(tmp_path / "prices"))
     await admin.json(
-        "topics", "create", "day", "--replication-factor=1", "--config=segment.bytes=128KiB"
+        "topics", "create", "day", "--replication-factor=2", "--config=segment.bytes=128KiB"
     )
     await in_thread(lambda: produce_a_day(cluster.bootstrap, "day"))
     document = await admin.json(*cost)
@@ -53,17 +54,22 @@ async def follow_the_advice_to_tier(cluster, admin, tmp_path):
     command = advice.split("`")[1]
     assert command in (await admin.run(*cost)).out
     assert command in (await admin.run("why", "day")).out
+    async with running_console(cluster.endpoints) as visitor:
+        await visitor.until("/topics/day", command, "retention (7d0h)", "when tiered: 1h0m")
+        await visitor.until("/", "for 1 of 5 topics", "too little data", "local.retention.ms=1h")
     await admin.json(*shlex.split(command)[1:])
 
     async def freed():
+        for node in cluster.nodes.values():
+            await node.services.logs.get("day", 0).apply_local_retention()
         document = await admin.json(*cost)
         [after] = document["topics"]
         assert after["measured"]["disk_bytes"] < day_bytes / 5
         promised = before["estimated"]["tiered"]
         assert after["estimated"]["current"] == pytest.approx(promised, rel=0.05)
-        assert document["advice"] == []
+        return document["advice"] == []
 
-    await eventually(freed, timeout_s=90)
+    await eventually(freed, timeout_s=90, interval_s=0.5)
 
 
 async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated_cluster, tmp_path):
@@ -132,6 +138,12 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
     document = await admin.json("cost", "untiered")
     assert document["notices"] == ["Broker 2 is not counted: it is down; see `aquifer status`."]
     assert document["topics"][0]["measured"]["disk_bytes"] == found["untiered"].disk_bytes // 2
+
+    await cluster.stop(1)
+    await cluster.start(1, **{"log.local.retention.ms": "60000"})
+    async with session_of(admin.metadata) as session:
+        [topic] = (await read_extents(session, "untiered", ask_brokers=False)).topics
+    assert topic.retention["local.retention.ms"] == 60_000
 
 
 async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_server, metadata_dsn):
