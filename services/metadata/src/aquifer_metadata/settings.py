@@ -45,9 +45,9 @@ class ClusterSettings(Group):
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum interval between messages of a cluster watch."""
     default_partitions: PositiveInt | None = None
-    """Overrides the brokers' `num.partitions`, however a topic is created."""
+    """Overrides the brokers' `num.partitions`. Kafka clients of a broker with a disk get at least its value."""
     default_replication_factor: PositiveInt | None = None
-    """Overrides the brokers' `default.replication.factor`, however a topic is created."""
+    """Overrides the brokers' `default.replication.factor`. Kafka clients of a broker with a disk get at least its value."""
     max_replication_factor: PositiveInt | None = None
     """Highest replication factor accepted. Leave it unset until every broker is upgraded: a value above 1 also admits brokers that cannot replicate."""
     max_partitions_per_topic: PositiveInt = 10_000

@@ -128,9 +128,12 @@ class TopicCreation:
         """
         if not any(map(_needs_default, topics)):
             return list(topics)
-        defaults = self._services.config.creation_defaults()
+        own = self._services.config.creation_defaults()
         async with asyncio.timeout(timeout_s):
-            defaults |= await self._services.metadata.creation_defaults()
+            defaults = own | await self._services.metadata.creation_defaults()
+        if not self._services.config.is_stateless:
+            # A lower override in the metadata service must not cost this broker's clients replicas.
+            defaults = {key: max(value, defaults[key]) for key, value in own.items()}
         return [_filled(each, defaults) if _needs_default(each) else each for each in topics]
 
     def check_configs(self, configs: Mapping[str, str | None]) -> None:
