@@ -21,10 +21,10 @@ TARGETS := requests batches wal manifests
 # For two cores: tests spend part of their time waiting for timers.
 JOBS ?= 3
 # CI gives no second attempt, so a flaky test fails it.
-RERUNS := $(if $(filter true,$(CI)),0,1)
+RERUNS := $(if $(filter true,$(CI)),-p no:rerunfailures,--reruns 1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
-PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) --reruns $(RERUNS) -rfERs
+PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) $(RERUNS) -rfERs
 REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)

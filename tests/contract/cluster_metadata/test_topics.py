@@ -31,6 +31,21 @@ async def test_a_topic_gets_the_defaults_and_exists_once(metadata):
     assert again.message == "Topic 't' already exists."
 
 
+async def test_the_highest_defaults_apply_and_are_certain_only_if_all_brokers_state_theirs(
+    metadata,
+):
+    keys = ("num.partitions", "default.replication.factor")
+    assert await metadata.creation_defaults() == {}
+    await register(metadata, 1, topic_defaults=dict(zip(keys, "31", strict=True)))
+    await register(metadata, 2, topic_defaults=dict(zip(keys, "12", strict=True)))
+    assert await metadata.creation_defaults() == dict(zip(keys, (3, 2), strict=True))
+
+    await register(metadata, 3, topic_defaults={})
+    assert await metadata.creation_defaults() == {}
+    [made] = await metadata.create_topics([NewTopic(name="t")])
+    assert list(map(len, replicas(made))) == [2, 2, 2]
+
+
 async def test_placement_continues_round_the_live_brokers_and_spans_racks(metadata):
     await register(metadata, 2, 1, rack="a")
     await register(metadata, 3, 4, rack="b")

@@ -5,9 +5,30 @@ import re
 import psycopg
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.ids import KafkaUuid
+from aquifer_metadata.app import running_server
+from fixtures.broker.node_cluster import NodeCluster
 from fixtures.clients.kafka_clients import in_thread, produce
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
+
+
+async def test_a_low_override_costs_kafka_clients_no_replica(tmp_path, metadata_dsn):
+    settings = metadata_settings(metadata_dsn)
+    overrides = settings.cluster.model_copy(
+        update={"default_partitions": 3, "default_replication_factor": 1}
+    )
+    async with running_server(settings.model_copy(update={"cluster": overrides})) as server:
+        cluster = NodeCluster(tmp_path, server.port)
+        try:
+            await cluster.start(1, 2, default_replication_factor="2")
+            topic = {"name": "t", "num_partitions": -1, "replication_factor": -1}
+            answer = await cluster.request(
+                19, 7, topics=[topic | {"assignments": [], "configs": []}]
+            )
+        finally:
+            await cluster.stop(*cluster.nodes)
+    assert (answer.topics[0].num_partitions, answer.topics[0].replication_factor) == (3, 2)
 
 
 async def test_the_highest_defaults_apply_through_every_door(node_cluster, metadata_dsn):

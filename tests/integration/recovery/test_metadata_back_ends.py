@@ -290,7 +290,7 @@ async def test_a_seal_fences_a_writer_that_has_not_heard_of_the_import(cluster):
     command = MetadataCommand(kind=COMMAND_KIND_SEGMENT), convert.segment_metadata_to_pb(late)
     async with CommandLog(cluster.channel, config) as log:
         await log.broadcast(cluster.metadata_topic, COMMAND_KIND_SEAL)
-        with pytest.raises(RemoteStorageUnavailableError, match="metadata import"):
+        with pytest.raises(RemoteStorageUnavailableError, match="closed by an import"):
             await log.write(late.topic_id_partition, command)
 
 
