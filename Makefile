@@ -80,8 +80,9 @@ check: lint types imports protos-check docs-check ## All checks
 test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
 test-slow: setup ## All other tests except soak and images; some need Java, Go, Node.js, MinIO or helm
-	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/slow.xml -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY)
-	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/alone.xml -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/slow.xml -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/alone.xml -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+	test -z "$$failed"
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients

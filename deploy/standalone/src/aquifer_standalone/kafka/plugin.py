@@ -55,7 +55,7 @@ async def _build() -> None:
     """Build in a separate folder, then move the complete jar into place with the timestamp of its sources."""
     started = time.time()
     with tempfile.TemporaryDirectory(dir=_BUILT, prefix="plugin-") as folder:
-        await maven(_FOLDER / "pom.xml", "package", "-DskipTests", f"-Dbuild.folder={folder}")
+        await maven(_FOLDER / "pom.xml", "package", "-Dmaven.test.skip", f"-Dbuild.folder={folder}")
         made = Path(folder) / _JAR.name
         if not _is_whole(made):
             raise KafkaUnavailableError(f"Maven did not produce a complete {_JAR.name}")
