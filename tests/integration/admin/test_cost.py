@@ -31,12 +31,12 @@ def session_of(metadata):
 
 
 def produce_a_day(bootstrap, topic):
-    """A record every ten minutes, each in its own batch."""
+    """A record every ten minutes, each in its own batch. One at a time, because retries would reorder them."""
     producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "batch.num.messages": 1})
     now_ms = int(time.time() * 1000)
     for age in range(144, 0, -1):
         producer.produce(topic, b"v" * 10_000, timestamp=now_ms - age * 600_000)
-    assert producer.flush(60) == 0
+        assert producer.flush(60) == 0
 
 
 async def follow_the_advice_to_tier(cluster, admin, tmp_path):
