@@ -9,21 +9,23 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-import uvloop
-from aquifer_core import __version__
-from aquifer_core.errors import InvalidConfigurationError, PreconditionError
-from aquifer_core.text.escaping import one_line
-from aquifer_core.text.redaction import HIDDEN
-from aquifer_rpc.process.allocator import keep_freed_memory
-from aquifer_rpc.process.gc_tuning import collecting_at_intervals
-from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
-from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
-from aquifer_rpc.telemetry.setup import telemetry
+from aquifer_rpc.process.gc_tuning import collecting_at_intervals, loading
 
-from aquifer_broker.app import BrokerNode
-from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.plugins import check_plugins
-from aquifer_broker.config.properties import load_broker_config
+with loading():
+    import uvloop
+    from aquifer_core import __version__
+    from aquifer_core.errors import InvalidConfigurationError, PreconditionError
+    from aquifer_core.text.escaping import one_line
+    from aquifer_core.text.redaction import HIDDEN
+    from aquifer_rpc.process.allocator import keep_freed_memory
+    from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
+    from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
+    from aquifer_rpc.telemetry.setup import telemetry
+
+    from aquifer_broker.app import BrokerNode
+    from aquifer_broker.config.broker_config import BrokerConfig
+    from aquifer_broker.config.plugins import check_plugins
+    from aquifer_broker.config.properties import load_broker_config
 
 __all__ = ["main"]
 

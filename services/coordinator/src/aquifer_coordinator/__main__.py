@@ -2,10 +2,13 @@
 
 from typing import NoReturn
 
-from aquifer_rpc.process.service import run_service
+from aquifer_rpc.process.gc_tuning import loading
 
-from aquifer_coordinator.app import serve
-from aquifer_coordinator.settings import ENV_PREFIX, CoordinatorSettings
+with loading():
+    from aquifer_rpc.process.service import run_service
+
+    from aquifer_coordinator.app import serve
+    from aquifer_coordinator.settings import ENV_PREFIX, CoordinatorSettings
 
 
 def main() -> NoReturn:

@@ -2,10 +2,13 @@
 
 from typing import NoReturn
 
-from aquifer_rpc.process.service import run_service
+from aquifer_rpc.process.gc_tuning import loading
 
-from aquifer_manager.app import serve
-from aquifer_manager.settings import ENV_PREFIX, ManagerSettings
+with loading():
+    from aquifer_rpc.process.service import run_service
+
+    from aquifer_manager.app import serve
+    from aquifer_manager.settings import ENV_PREFIX, ManagerSettings
 
 
 def main() -> NoReturn:

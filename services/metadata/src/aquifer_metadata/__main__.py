@@ -4,10 +4,13 @@ import sys
 from functools import partial
 from typing import Final, NoReturn
 
-from aquifer_rpc.process.service import run_service
+from aquifer_rpc.process.gc_tuning import loading
 
-from aquifer_metadata.app import migrate_only, serve
-from aquifer_metadata.settings import PREFIX, MetadataSettings
+with loading():
+    from aquifer_rpc.process.service import run_service
+
+    from aquifer_metadata.app import migrate_only, serve
+    from aquifer_metadata.settings import PREFIX, MetadataSettings
 
 _MOST_ARGUMENTS: Final = 2
 

@@ -2,11 +2,14 @@
 
 from typing import NoReturn
 
-from aquifer_rpc.process.service import run_service
+from aquifer_rpc.process.gc_tuning import loading
 
-from aquifer_storage.adapters.allocator import share_heaps
-from aquifer_storage.app import serve
-from aquifer_storage.settings import PREFIX, StorageSettings
+with loading():
+    from aquifer_rpc.process.service import run_service
+
+    from aquifer_storage.adapters.allocator import share_heaps
+    from aquifer_storage.app import serve
+    from aquifer_storage.settings import PREFIX, StorageSettings
 
 
 def main() -> NoReturn:

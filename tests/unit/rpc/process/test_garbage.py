@@ -8,6 +8,7 @@ import pytest
 from aquifer_rpc.process.gc_tuning import (
     collect_less_often,
     collecting_at_intervals,
+    loading,
     spare_what_was_loaded,
 )
 from fixtures.polling import eventually
@@ -26,6 +27,20 @@ def test_startup_objects_are_frozen() -> None:
     spare_what_was_loaded()
     assert gc.get_freeze_count() > 1_000
     assert not any(spared is ValueError for spared in gc.get_objects())
+
+
+def test_what_is_loaded_is_collected_neither_then_nor_later() -> None:
+    with loading():
+        loaded = [weakref.ref(Cycle()) for _ in range(50_000)]
+    assert gc.isenabled()
+    gc.collect()
+    assert all(each() for each in loaded)
+
+
+def test_a_failed_import_leaves_the_collector_on() -> None:
+    with pytest.raises(ImportError), loading():
+        raise ImportError
+    assert gc.isenabled()
 
 
 def test_garbage_made_later_is_still_found() -> None:

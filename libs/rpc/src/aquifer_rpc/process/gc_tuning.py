@@ -10,6 +10,19 @@ _YOUNG_OBJECTS: Final = 20_000
 _BURST_OBJECTS: Final = 200_000
 
 
+@contextmanager
+def loading() -> Iterator[None]:
+    """Pauses collection during a program's imports, which leave next to no garbage. It would take a third of their time."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        spare_what_was_loaded()
+        if was_enabled:
+            gc.enable()
+
+
 def spare_what_was_loaded() -> None:
     """Excludes all existing objects, mostly modules and classes, from future garbage collections.
 
