@@ -53,6 +53,11 @@ class KafkaInstallation:
         major, minor, *_ = self.version.split(".")
         return int(major), int(minor)
 
+    @property
+    def class_archive(self) -> Path:
+        """Where the JVM's archive of a broker's classes is, if one was made. It halves the CPU time of a start."""
+        return self.jars.with_name(f"{self.version}.jsa")
+
     def argv(
         self, main_class: str, *arguments: str, jvm: Sequence[str] = (), log_level: str = "INFO"
     ) -> tuple[str, ...]:
@@ -62,6 +67,9 @@ class KafkaInstallation:
             if self.version.startswith("3.")
             else f"-Dlog4j2.configurationFile={FILES / 'log4j2.properties'}"
         )
+        if self.class_archive.exists():
+            # A JVM that cannot use the archive ignores it, and would say so on standard output.
+            jvm = (f"-XX:SharedArchiveFile={self.class_archive}", "-Xlog:cds*=off", *jvm)
         options = (*jvm, logging, f"-Dkafka.log.level={log_level}", "-cp", f"{self.jars}/*")
         return (self.java, *options, main_class, *arguments)
 
