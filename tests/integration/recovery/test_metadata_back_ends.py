@@ -277,10 +277,8 @@ async def test_lost_metadata_is_never_taken_for_empty_and_is_rebuilt(cluster, lo
 
     planned = await cluster.json("aquifer metadata rebuild")
     assert (await cluster.json("aquifer metadata rebuild --apply"))["add"] == planned["add"] > 0
-    # Another test's manager may have taken the port of the stopped one.
-    no_manager = {"aquifer.manager.endpoints": cluster.address("metadata")}
     with pytest.raises(InvalidConfigurationError, match=f"set {CLASS_NAME}"):
-        await cluster.start_broker(1, no_manager)
+        await cluster.start_broker(1)
     await cluster.restart_on(GRPC_MANAGER)
     assert await cluster.read("t", 40) == VALUES
 
