@@ -8,6 +8,7 @@ from asyncio.subprocess import PIPE
 from pathlib import Path
 
 import pytest
+from fixtures.forking.processes import forked
 from fixtures.polling import eventually
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 
@@ -38,18 +39,23 @@ class Recording(GrpcRemoteStorageManager):
 """
 
 
-async def run(
-    argv: list[str], env: dict[str, str], stop_when: Path | None = None
-) -> tuple[int, str]:
-    """Exit code and standard error of a process, which is asked to stop once a file is there."""
+async def run(argv: list[str], env: dict[str, str], folder: Path) -> tuple[int, str]:
+    """Exit code and standard error of a process."""
+    errors = folder / "stderr"
+    async with forked(*argv, env=env, stdout=os.devnull, stderr=errors) as process:
+        code = await asyncio.wait_for(process.wait(), 60)
+    return code, errors.read_text()
+
+
+async def run_until(argv: list[str], env: dict[str, str], file: Path) -> tuple[int, str]:
+    """The same of a process that is asked to stop once a file is there."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", *argv, env={**os.environ, **env}, stdout=PIPE, stderr=PIPE
     )
     try:
         async with asyncio.timeout(60):
-            if stop_when is not None:
-                await eventually(stop_when.exists, timeout_s=60)
-                process.terminate()
+            await eventually(file.exists, timeout_s=60)
+            process.terminate()
             _, stderr = await process.communicate()
     finally:
         if process.returncode is None:
@@ -110,7 +116,7 @@ async def test_a_broker_refuses_in_one_line(
     tmp_path: Path, changes: dict[str, str | None], told: list[str]
 ) -> None:
     """Before it opens or writes anything (SR-2, SR-3, SR-6, SR-7, SR-8, SR-9)."""
-    code, stderr = await run(broker_argv(tmp_path, changes), {})
+    code, stderr = await run(broker_argv(tmp_path, changes), {}, tmp_path)
     assert code == 2
     (line,) = stderr.splitlines()
     assert line.startswith("aquifer-broker: ")
@@ -143,7 +149,7 @@ async def test_a_manager_refuses_in_one_line(
         "DATA_DIR": str(tmp_path),
     }
     variables = {f"AQUIFER_MANAGER_{key}": value for key, value in (defaults | env).items()}
-    code, stderr = await run(["aquifer_manager"], variables)
+    code, stderr = await run(["aquifer_manager"], variables, tmp_path)
     assert code == 2
     (line,) = stderr.splitlines()
     for part in told:
@@ -169,7 +175,7 @@ async def test_plugin_receives_its_prefixed_properties_unchanged(
             "remote.log.metadata.elsewhere": "not for this plugin",
         },
     )
-    code, stderr = await run(argv, {"PYTHONPATH": str(tmp_path)}, stop_when=told)
+    code, stderr = await run_until(argv, {"PYTHONPATH": str(tmp_path)}, told)
     # A broker that is stopped in the middle of its registration cannot unregister.
     await suite.fence(77)
     configs = json.loads(told.read_text())
