@@ -20,6 +20,9 @@ from aquifer.metadata.v1.database_service_pb2_grpc import add_DatabaseServiceSer
 from aquifer.metadata.v1.group_lag_service_pb2_grpc import add_GroupLagServiceServicer_to_server
 from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
 from aquifer.metadata.v1.journal_service_pb2_grpc import add_JournalServiceServicer_to_server
+from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import (
+    add_KafkaClusterServiceServicer_to_server,
+)
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
     add_MetadataTopicServiceServicer_to_server,
 )
@@ -39,6 +42,7 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
 
 from aquifer_metadata.adapters.managers import current_trace_id
 from aquifer_metadata.adapters.postgres.cluster.access import SqlAccessStore
@@ -68,6 +72,7 @@ from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
+from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
@@ -88,6 +93,7 @@ from aquifer_metadata.servicer.database_servicer import DatabaseServicer
 from aquifer_metadata.servicer.group_lag_servicer import GroupLagServicer
 from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
 from aquifer_metadata.servicer.journal_servicer import JournalServicer
+from aquifer_metadata.servicer.kafka_cluster_servicer import KafkaClusterServicer
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
@@ -197,6 +203,11 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,
             RemoteLogHistoryServicer(manager, manager.past, ownership),
+        )
+        kafka = KafkaClusterServicer(SqlKafkaClusters(database))
+        server.add(add_KafkaClusterServiceServicer_to_server, kafka)
+        await stack.enter_async_context(
+            SupervisedLoop("Kafka health", KafkaGauges(kafka.brokers).record, interval_s=10.0)
         )
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
         await stack.enter_async_context(

@@ -65,6 +65,17 @@ WAL_PARTITION_LIST: Final = Bound(
     "Size of a WAL file's list of partitions", 4_190_000, "bytes", "Write smaller files."
 )
 
+KAFKA_CLUSTER_ID: Final = Bound(
+    "Length of an Apache Kafka cluster's id", 255, "characters", _SHORTEN
+)
+KAFKA_REPORT: Final = Bound(
+    "Size of an Apache Kafka broker's report",
+    3 << 20,
+    "bytes",
+    "Spread the tiered partitions over more brokers.",
+)
+"""About 40,000 leaders."""
+
 BROKER_ADDRESS: Final = Bound(
     "Length of a broker's address or incarnation at the manager", 1_000, "characters", _SHORTEN
 )

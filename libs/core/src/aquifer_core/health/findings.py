@@ -30,11 +30,11 @@ class FindingCode(StrEnum):
     # fmt: off
     SERVICE_DOWN = "service_down", "error", "A replica of a service does not serve. Start it, or see its log."
     STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database. The finding has its remedy."
-    BROKER_DOWN = "broker_down", "error", "A registered broker has no lease, or does not respond. Start it, or drain and remove it."
+    BROKER_DOWN = "broker_down", "error", "A broker has no lease, does not respond, or has stopped reporting. Start it, or drain and remove it."
     NO_BROKER = "no_broker", "warning", "The cluster has had broker nodes, and none is registered. Start one; any new one will do."
     CHECK_FAILED = "check_failed", "error", "Something could not be checked. Remove the cause, which is often another finding."
     CHECK_SKIPPED = "check_skipped", "warning", "A process does not offer a check, for example until it is upgraded."
-    CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database. Correct the address."
+    CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database, or two Apache Kafka clusters have one topic id. Correct the address."
     CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s. Synchronize it."
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket. Rebuild it."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits. Change it."
@@ -53,13 +53,16 @@ class FindingCode(StrEnum):
     SHARD_NOT_SERVED = "shard_not_served", "error", "The coordinator with the lease cannot serve all partitions. The finding has its reason."
     JOURNAL_DAMAGED = "journal_damaged", "error", "The database lacks a part of the journal. Rebuild into an empty database."
     CHECKPOINT_BEHIND = "checkpoint_behind", "warning", "A coordinator stores no checkpoints, so WAL files accumulate. See its log."
-    TIERING_FAILING = "tiering_failing", "warning", "Tasks of the manager fail. Ask `aquifer why TOPIC`."
+    TIERING_FAILING = "tiering_failing", "warning", "Copies or deletions fail. Ask `aquifer why TOPIC`."
     TIERING_PAUSED = "tiering_paused", "warning", "Local logs grow until `aquifer partitions resume TOPIC`."
     TIERING_OVERDUE = "tiering_overdue", "warning", "Records have waited over an hour to be tiered. Ask `aquifer why TOPIC`."
     WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual. `aquifer wal` says why."
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish. Start its broker, or plan again."
     PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads. The finding names the settings."
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics. Delete it."
+    PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. Run `aquifer kafka check`. A warning if it never has."
+    KAFKA_SETTING = "kafka_setting", "error", "`aquifer kafka check` found a setting that stops tiering. The finding has the line to add. A warning if it only harms."
+    SEGMENTS_LEFT = "segments_left", "warning", "Apache Kafka has deleted a topic or disabled its tiering, and its segments remain. The finding has the command that removes them."
     # fmt: on
 
     def found(

@@ -119,6 +119,13 @@ _SERVICES: Final = {
         "ListRemotePartitions": Rule(_ANY),
         "ListRemoteUsage": Rule(_ANY),
     },
+    "aquifer.metadata.v1.KafkaClusterService": {
+        "ReportKafkaBroker": Rule(_BROKER),
+        "ClaimKafkaTopics": Rule(_BROKER),
+        "ListKafkaBrokers": Rule(_ANY),
+        "ListKafkaTopics": Rule(_ANY),
+        "ForgetKafkaBrokers": Rule(_OPERATOR, audited=True),
+    },
     "aquifer.storage.v1.JournalMirrorService": {
         "PutMirrorObject": Rule(_COORDINATOR | _OPERATOR),
         "ListMirrorObjects": Rule(_COORDINATOR | _MANAGER | _OPERATOR | _VIEWER),

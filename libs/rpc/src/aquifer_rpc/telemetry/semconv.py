@@ -596,8 +596,30 @@ HEALTH_FINDINGS: Final = Metric(
     name="aquifer.health.findings",
     unit="{finding}",
     kind=InstrumentKind.GAUGE,
-    doc="Findings in the whole cluster. Every manager reports those of its audit, and every console all those of `aquifer status`.",
+    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of Apache Kafka's brokers, and every console all those of `aquifer status`.",
     attributes=(FINDING_CODE, FINDING_SEVERITY),
+)
+KAFKA_CLUSTER: Final = Attribute(key="aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
+KAFKA_COPY_LAG_BYTES: Final = Metric(
+    name="aquifer.kafka.copy.lag.bytes",
+    unit="By",
+    kind=InstrumentKind.GAUGE,
+    doc="Bytes of Apache Kafka's rolled segments that are not remote. Every metadata replica reports the total.",
+    attributes=(KAFKA_CLUSTER, TOPIC),
+)
+KAFKA_COPY_LAG_AGE: Final = Metric(
+    name="aquifer.kafka.copy.lag.age",
+    unit="ms",
+    kind=InstrumentKind.GAUGE,
+    doc="Age of the oldest of those segments.",
+    attributes=(KAFKA_CLUSTER, TOPIC),
+)
+KAFKA_TASKS_FAILING: Final = Metric(
+    name="aquifer.kafka.tasks.failing",
+    unit="{task}",
+    kind=InstrumentKind.GAUGE,
+    doc="Apache Kafka's copy and expiration tasks whose last attempt failed. Every metadata replica reports the total.",
+    attributes=(KAFKA_CLUSTER, TASK),
 )
 UNSERVED_SHARDS: Final = Metric(
     name="aquifer.cluster.shards.unserved",

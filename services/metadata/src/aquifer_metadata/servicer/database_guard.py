@@ -22,7 +22,7 @@ _NO_NEW_POSITION: Final = (
     *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
     *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
-    *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster"),
+    *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster", "ReportKafka", "ClaimKafka"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),
 )

@@ -259,7 +259,7 @@ class RemoteLogSegmentMetadataUpdate(_message.Message):
     broker_id: _builtins.int
     """Broker on whose behalf the change is made."""
     reason: _builtins.str
-    """Free-text reason, kept in the history."""
+    """Free-text reason, kept in the history. "copied by another plugin" says that Aquifer has no objects of a finished segment."""
     @_builtins.property
     def segment_id(self) -> Global___RemoteLogSegmentId:
         """Id of the copy."""

@@ -117,6 +117,7 @@ class RemoteStoreServiceServicer:
 
     def SampleSegments(self, request, context):
         """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
+        A partition whose last segment another plugin wrote is left out.
 
         Errors: none beyond the service's.
         """

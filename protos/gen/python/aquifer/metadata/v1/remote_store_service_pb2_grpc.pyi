@@ -55,6 +55,7 @@ class RemoteStoreServiceStub:
     """
     SampleSegments: _grpc.UnaryUnaryMultiCallable[_remote_store_service_pb2.SampleSegmentsRequest, _remote_store_service_pb2.SampleSegmentsResponse]
     """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
+    A partition whose last segment another plugin wrote is left out.
 
     Errors: none beyond the service's.
     """
@@ -108,6 +109,7 @@ class RemoteStoreServiceAsyncStub(RemoteStoreServiceStub):
     """
     SampleSegments: _aio.UnaryUnaryMultiCallable[_remote_store_service_pb2.SampleSegmentsRequest, _remote_store_service_pb2.SampleSegmentsResponse]  # type: ignore[assignment]
     """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
+    A partition whose last segment another plugin wrote is left out.
 
     Errors: none beyond the service's.
     """
@@ -182,6 +184,7 @@ class RemoteStoreServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_remote_store_service_pb2.SampleSegmentsResponse, _abc.Awaitable[_remote_store_service_pb2.SampleSegmentsResponse]]:
         """Returns the last finished segment of each of the 16 most recently written partitions, and the 16 newest pinned WAL files.
+        A partition whose last segment another plugin wrote is left out.
 
         Errors: none beyond the service's.
         """

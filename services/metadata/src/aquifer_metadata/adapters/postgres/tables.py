@@ -527,3 +527,22 @@ coordinator = Table(
     Column("seen_at", DateTime(timezone=True), nullable=False),
     Column("impediment", Text, nullable=False, server_default=""),
 )
+
+# --- Apache Kafka --------------------------------------------------------------------------------
+
+kafka_broker = Table(
+    "kafka_broker",
+    metadata,
+    Column("cluster_id", Text, primary_key=True),
+    Column("broker_id", Integer, primary_key=True, autoincrement=False),
+    Column("reported_at", DateTime(timezone=True), nullable=False),
+    Column("topic_ids", ARRAY(Uuid), nullable=False),
+    Column("report", LargeBinary, nullable=False),
+)
+
+kafka_topic = Table(
+    "kafka_topic",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("cluster_id", Text, nullable=False),
+)

@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.origins import ANOTHER_PLUGIN
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import Row, TextClause, text
@@ -16,6 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import LAST_REASON
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     SEGMENT_COLUMNS,
     Columns,
@@ -61,7 +63,8 @@ SELECT p.topic, {SEGMENT_COLUMNS} FROM remote_log_partition p, LATERAL (
   SELECT * FROM remote_log_segment
   WHERE topic_id = p.topic_id AND partition = p.partition AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
   ORDER BY start_offset DESC LIMIT 1) s
-WHERE p.delete_state IS NULL ORDER BY s.updated_at_ms DESC LIMIT 16
+WHERE p.delete_state IS NULL AND {LAST_REASON} IS DISTINCT FROM '{ANOTHER_PLUGIN}'
+ORDER BY s.updated_at_ms DESC LIMIT 16
 """)
 
 _STALLED: Final = text(f"""

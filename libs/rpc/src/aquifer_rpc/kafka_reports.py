@@ -1,0 +1,136 @@
+"""Reads the reports of Apache Kafka's brokers, for `aquifer status` and for the metadata service's gauges alike."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.amounts import as_duration
+from aquifer_core.text.escaping import shell_arguments
+
+ReportedBroker: TypeAlias = pb.ListKafkaBrokersResponse
+
+SILENT_MS: Final = 20_000
+"""Four times the plugin's interval."""
+_SLOW_LOAD_MS: Final = 60_000
+
+
+class Replica(NamedTuple):
+    """A replica as its broker last reported it."""
+
+    broker: ReportedBroker
+    topic: pb.ReportedTopic
+    state: pb.ReportedReplica
+
+    @property
+    def name(self) -> tuple[str, int]:
+        """Topic and partition."""
+        return self.topic.name, self.state.partition
+
+    def failure(self, task: pb.KafkaTask.ValueType) -> pb.ReportedFailure | None:
+        """The task's failures since its last success."""
+        return next((each for each in self.state.failures if each.task == task), None)
+
+
+def is_reporting(broker: ReportedBroker) -> bool:
+    """Whether the broker runs and reaches the metadata service."""
+    return not broker.report.stopped and broker.age_ms < SILENT_MS
+
+
+def replicas_of(broker: ReportedBroker) -> Iterator[Replica]:
+    """Of all its tiered topics."""
+    for topic in broker.report.topics:
+        for state in topic.replicas:
+            yield Replica(broker, topic, state)
+
+
+def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Replica]:
+    """By topic id and partition, for the reporting brokers of one cluster. While leadership moves, the newer epoch counts."""
+    led = (
+        each
+        for broker in filter(is_reporting, brokers)
+        for each in replicas_of(broker)
+        if each.state.HasField("led")
+    )
+    ordered = sorted(led, key=lambda each: (each.state.led.leader_epoch, -each.broker.age_ms))
+    return {(each.topic.topic_id, each.state.partition): each for each in ordered}
+
+
+def missed_brokers(brokers: Sequence[ReportedBroker]) -> list[ReportedBroker]:
+    """The silent brokers of one cluster. One that left without replicas is not missed while others run."""
+    runs = any(map(is_reporting, brokers))
+    return [each for each in brokers if not is_reporting(each) and (each.report.topics or not runs)]
+
+
+def broker_name(cluster_id: str, broker_id: int) -> str:
+    """The subject of findings about a broker."""
+    return f"broker {broker_id} of Apache Kafka cluster {cluster_id}"
+
+
+def silence_finding(broker: ReportedBroker) -> Finding:
+    """For one of `missed_brokers`."""
+    report, age = broker.report, as_duration(broker.age_ms)
+    name = broker_name(report.cluster_id, report.broker_id)
+    return FindingCode.BROKER_DOWN.found(
+        name,
+        f"{name} stopped {age} ago" if report.stopped else f"{name} has not reported for {age}",
+        "start it, or check that it reaches the metadata service. If it is gone for good, run"
+        f" `aquifer kafka forget {shell_arguments(report.cluster_id, report.broker_id)}`",
+    )
+
+
+def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
+    """Tiered offsets of a partition are in no segment."""
+    return FindingCode.OFFSETS_MISSING.found(
+        f"{topic}-{partition}",
+        f"offsets {offsets} of Apache Kafka's {topic}-{partition} are in no segment and not on the leader's disk",
+        "run `aquifer metadata import --bootstrap-server HOST:PORT` if Kafka's metadata topic has them,"
+        " or else check the database and run `aquifer metadata rebuild --segments-only`",
+        [(topic, partition)],
+    )
+
+
+def reported_gaps(leader: Replica) -> list[range]:
+    """The first offsets that the plugin found missing."""
+    log = leader.state.led
+    return [range(log.gap_start_offset, log.gap_end_offset)] if log.gap_end_offset else []
+
+
+def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
+    """What a reporting broker says is wrong, apart from gaps and its leaders' tasks."""
+    report = broker.report
+    name = broker_name(report.cluster_id, report.broker_id)
+    for topic in report.topics:
+        if owner := broker.other_owners.get(topic.topic_id):
+            yield FindingCode.CLUSTER_MISMATCH.found(
+                topic.name,
+                f"topic {topic.name} of Apache Kafka cluster {report.cluster_id} has the id of a topic of cluster {owner},"
+                " so nothing of it is copied or deleted",
+                "give a copy of a cluster its own database and bucket. If it replaces the other cluster, run"
+                f" `aquifer kafka forget {shell_arguments(owner)}`",
+            )
+    troubled = [
+        each for each in replicas_of(broker) if each.state.loading_ms or each.state.failures
+    ]
+    if slow := [each.name for each in troubled if each.state.loading_ms > _SLOW_LOAD_MS]:
+        yield FindingCode.PARTITION_NOT_LOADED.found(
+            name,
+            f"{name} cannot load the segment metadata of {len(slow)} of its partitions",
+            "they are neither copied nor read from the bucket. The broker's log has the cause",
+            slow,
+        )
+    for each in troubled:
+        if failure := each.failure(pb.KAFKA_TASK_READ):
+            topic_name, number = each.name
+            yield FindingCode.OFFSETS_UNREADABLE.found(
+                f"{topic_name}-{number}",
+                f"{name} cannot read a segment of {topic_name}-{number}: {failure.error or failure.reason}",
+                f"run `aquifer scrub {shell_arguments(topic_name, number)}`",
+                [each.name],
+            )
+    if report.deletion_error:
+        yield FindingCode.TIERING_FAILING.found(
+            name,
+            f"{name} has yet to delete the segments of {report.pending_deletions} of its former partitions: {report.deletion_error}",
+            "it is retried, also after a restart",
+        )

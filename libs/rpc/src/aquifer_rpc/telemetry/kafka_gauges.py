@@ -1,0 +1,87 @@
+"""Gauges of Apache Kafka's tiering. They come from the stored reports, so brokers need no telemetry, and may all be down."""
+
+import asyncio
+import weakref
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer_core.health.audit import ranges_text
+from aquifer_core.health.findings import Finding
+from opentelemetry import metrics
+from opentelemetry.metrics import CallbackOptions, Observation
+
+from aquifer_rpc import kafka_reports as reports
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.findings import FindingsGauge
+
+_Values = dict[semconv.Metric, Counter[tuple[str, str]]]
+
+_METRICS: Final = (
+    semconv.KAFKA_COPY_LAG_BYTES,
+    semconv.KAFKA_COPY_LAG_AGE,
+    semconv.KAFKA_TASKS_FAILING,
+)
+_TASKS: Final = {pb.KAFKA_TASK_COPY: "copy", pb.KAFKA_TASK_EXPIRATION: "expiration"}
+_GAUGES: Final["weakref.WeakSet[KafkaGauges]"] = weakref.WeakSet()
+
+
+class KafkaGauges:
+    """Reports the values of the last `record` for as long as it exists."""
+
+    def __init__(self, brokers: Callable[[], AsyncIterator[reports.ReportedBroker]]) -> None:
+        self._brokers = brokers
+        self._findings = FindingsGauge()
+        self.values: _Values = {}
+        _GAUGES.add(self)
+
+    async def record(self) -> None:
+        """Reads all reports."""
+        clusters = defaultdict(list)
+        async for broker in self._brokers():
+            clusters[broker.report.cluster_id].append(broker)
+        values: _Values = {each: Counter() for each in _METRICS}
+        # In a thread, so that calls are served while a large cluster is summed.
+        findings = await asyncio.to_thread(
+            lambda: {each for brokers in clusters.values() for each in _measure(brokers, values)}
+        )
+        self.values = values
+        self._findings.record(findings)
+
+
+def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iterator[Finding]:
+    """Adds one cluster to the values, and yields its findings."""
+    cluster_id = brokers[0].report.cluster_id
+    lag_bytes, lag_ms, failing = (values[each] for each in _METRICS)
+    yield from map(reports.silence_finding, reports.missed_brokers(brokers))
+    failing.update({(cluster_id, task): 0 for task in _TASKS.values()})
+    for broker in filter(reports.is_reporting, brokers):
+        yield from reports.plugin_findings(broker)
+        if broker.report.deletion_error:
+            failing[cluster_id, "expiration"] += broker.report.pending_deletions
+    for leader in reports.leaders_of(brokers).values():
+        key, log = (cluster_id, leader.topic.name), leader.state.led
+        lag_bytes[key] += log.copy_lag_bytes
+        lag_ms[key] = max(lag_ms[key], log.copy_lag_ms)
+        failing.update(
+            (cluster_id, _TASKS[each.task]) for each in leader.state.failures if each.task in _TASKS
+        )
+        if gaps := reports.reported_gaps(leader):
+            yield reports.gap_finding(*leader.name, ranges_text(gaps))
+
+
+def _observe(metric: semconv.Metric, _options: CallbackOptions) -> list[Observation]:
+    keys = [each.key for each in metric.attributes]
+    return [
+        Observation(value, dict(zip(keys, labels, strict=True)))
+        for gauges in list(_GAUGES)
+        for labels, value in gauges.values.get(metric, {}).items()
+    ]
+
+
+for _metric in _METRICS:
+    metrics.get_meter("aquifer_rpc").create_observable_gauge(
+        **_metric.arguments, callbacks=[partial(_observe, _metric)]
+    )

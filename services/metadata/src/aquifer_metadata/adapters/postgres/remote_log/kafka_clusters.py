@@ -1,0 +1,140 @@
+"""The reports of Apache Kafka's brokers, and the owners of their topics."""
+
+import uuid
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
+
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED_UNCHECKED
+from aquifer_core.state import RemoteLogSegmentState
+from sqlalchemy import Row, TextClause, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.domain.kafka_clusters import KafkaTopic, StoredReport
+
+LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY sequence DESC LIMIT 1)"
+"""Of the segment `s`. Pruning keeps that event."""
+
+_REPORT: Final = text("""
+INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report)
+VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report)
+ON CONFLICT (cluster_id, broker_id) DO UPDATE
+SET reported_at = excluded.reported_at, topic_ids = excluded.topic_ids, report = excluded.report
+""")
+# In a fixed order, so that concurrent claims do not deadlock.
+_CLAIM: Final = text("""
+INSERT INTO kafka_topic SELECT id, :cluster_id FROM unnest(CAST(:topic_ids AS uuid[])) id ORDER BY id ON CONFLICT DO NOTHING
+""")
+_OTHER_OWNERS: Final = text("""
+SELECT topic_id, cluster_id FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND cluster_id <> :cluster_id
+""")
+_REPORTS: Final = text("""
+SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms,
+  (SELECT jsonb_object_agg(topic_id, t.cluster_id) FROM kafka_topic t
+    WHERE topic_id = ANY(b.topic_ids) AND t.cluster_id <> b.cluster_id) AS other_owners
+FROM kafka_broker b WHERE (cluster_id, broker_id) > (:cluster_id, :broker_id) ORDER BY cluster_id, broker_id LIMIT 16
+""")
+_TOPICS: Final = text("""
+SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id
+FROM remote_log_partition p LEFT JOIN kafka_topic USING (topic_id)
+WHERE topic_id > :after AND :name IN (topic, '') AND delete_state IS NULL
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
+  AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
+ORDER BY topic_id LIMIT 1000
+""")
+_COUNT_PAGE: Final = 20_000
+_COUNTS: Final = text(f"""
+WITH page AS MATERIALIZED (
+  SELECT partition, version, {LAST_REASON} AS reason FROM remote_log_segment s
+  WHERE topic_id = :topic_id AND (partition, version) > (:partition, :version)
+    AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+  ORDER BY partition, version LIMIT {_COUNT_PAGE})
+SELECT max(ARRAY[partition, version]) AS last, count(*), count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}'),
+  count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}')
+FROM page
+""")
+_FORGET_BROKERS: Final = text("""
+DELETE FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id) RETURNING broker_id
+""")
+_RELEASE_TOPICS: Final = text("DELETE FROM kafka_topic WHERE cluster_id = :cluster_id")
+
+
+class SqlKafkaClusters:
+    """Implements `KafkaClusters`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def report(
+        self, cluster_id: str, broker_id: int, topic_ids: Sequence[KafkaUuid], report: bytes
+    ) -> None:
+        values = {
+            "cluster_id": cluster_id,
+            "broker_id": broker_id,
+            "topic_ids": list(map(to_uuid, topic_ids)),
+            "report": report,
+        }
+        await self._database.write(lambda connection: connection.execute(_REPORT, values))
+
+    async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
+        values = {"cluster_id": cluster_id, "topic_ids": list(map(to_uuid, topic_ids))}
+
+        async def work(connection: AsyncConnection) -> dict[str, str]:
+            await connection.execute(_CLAIM, values)
+            rows = await connection.execute(_OTHER_OWNERS, values)
+            return {str(from_uuid(row.topic_id)): row.cluster_id for row in rows}
+
+        return await self._database.write(work)
+
+    async def reports(self) -> AsyncIterator[StoredReport]:
+        cluster_id, broker_id = "", -1
+        while rows := await self._read(_REPORTS, cluster_id=cluster_id, broker_id=broker_id):
+            for row in rows:
+                owners = (row.other_owners or {}).items()
+                named = {str(from_uuid(uuid.UUID(topic_id))): owner for topic_id, owner in owners}
+                yield StoredReport(row.report, row.age_ms, named)
+            cluster_id, broker_id = rows[-1].cluster_id, rows[-1].broker_id
+
+    async def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
+        after = uuid.UUID(int=0)
+        while rows := await self._read(_TOPICS, name=name, after=after):
+            yield [
+                KafkaTopic(
+                    str(from_uuid(row.topic_id)),
+                    row.topic,
+                    row.cluster_id,
+                    *(await self._counts(row.topic_id) if with_counts else ()),
+                )
+                for row in rows
+            ]
+            after = rows[-1].topic_id
+
+    async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
+        values = {"cluster_id": cluster_id, "broker_id": broker_id}
+
+        async def work(connection: AsyncConnection) -> tuple[list[int], int]:
+            brokers = sorted(await connection.scalars(_FORGET_BROKERS, values))
+            if broker_id is not None:
+                return brokers, 0
+            return brokers, (await connection.execute(_RELEASE_TOPICS, values)).rowcount
+
+        return await self._database.write(work)
+
+    async def _counts(self, topic_id: uuid.UUID) -> list[int]:
+        """In pages, so that no statement reads all segments of a large topic."""
+        totals, last = [0, 0, 0], (-1, 0)
+        while True:
+            [(last, *counts)] = await self._read(
+                _COUNTS, topic_id=topic_id, partition=last[0], version=last[1]
+            )
+            totals = [sum(pair) for pair in zip(totals, counts, strict=True)]
+            if counts[0] < _COUNT_PAGE:
+                return totals
+
+    async def _read(self, statement: TextClause, **values: object) -> Sequence[Row[Any]]:
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+            return (await connection.execute(statement, values)).all()
+
+        return await self._database.read(work)

@@ -1,0 +1,51 @@
+"""The port behind KafkaClusterService, whose contract documents each method."""
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import NamedTuple, Protocol
+
+from aquifer_core.ids import KafkaUuid
+
+
+class StoredReport(NamedTuple):
+    """A broker's encoded report, with the fields of `ListKafkaBrokersResponse`."""
+
+    report: bytes
+    age_ms: int
+    other_owners: Mapping[str, str]
+
+
+class KafkaTopic(NamedTuple):
+    """The fields of the message `KafkaTopic`."""
+
+    topic_id: str
+    name: str
+    cluster_id: str
+    segments: int = 0
+    other_plugin_segments: int = 0
+    unchecked_segments: int = 0
+
+
+class KafkaClusters(Protocol):
+    """What is known of Apache Kafka clusters."""
+
+    async def report(
+        self, cluster_id: str, broker_id: int, topic_ids: Sequence[KafkaUuid], report: bytes
+    ) -> None:
+        """Replaces a broker's report."""
+        ...
+
+    async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
+        """Claims the topics without an owner, and returns the other clusters that own the rest."""
+        ...
+
+    def reports(self) -> AsyncIterator[StoredReport]:
+        """By cluster id and broker id."""
+        ...
+
+    def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
+        """Pages of the topics with segments; an empty name selects all."""
+        ...
+
+    async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
+        """Returns the brokers that had a report, and the number of released topics."""
+        ...

@@ -1,0 +1,86 @@
+"""gRPC adapter of KafkaClusterService."""
+
+from collections.abc import AsyncIterator
+
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceServicer
+from aquifer_core.bounds.services import (
+    KAFKA_CLUSTER_ID,
+    KAFKA_REPORT,
+    REQUEST_PARTITIONS,
+    check_topic_names,
+)
+from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc.convert import uuid_from_pb
+
+from aquifer_metadata.domain.kafka_clusters import KafkaClusters
+
+
+class KafkaClusterServicer(KafkaClusterServiceServicer):
+    """Serves `KafkaClusters`."""
+
+    def __init__(self, clusters: KafkaClusters) -> None:
+        self._clusters = clusters
+
+    async def ReportKafkaBroker(
+        self, request: pb.ReportKafkaBrokerRequest, context: object
+    ) -> pb.ReportKafkaBrokerResponse:
+        report = request.report
+        KAFKA_REPORT.check(report.ByteSize())
+        check_topic_names(*(each.name for each in report.topics))
+        if report.broker_id < 0:
+            raise InvalidRequestError("broker_id is negative")
+        await self._clusters.report(
+            _cluster_id(report.cluster_id),
+            report.broker_id,
+            [uuid_from_pb(each.topic_id, "topic_id") for each in report.topics],
+            report.SerializeToString(),
+        )
+        return pb.ReportKafkaBrokerResponse()
+
+    async def ClaimKafkaTopics(
+        self, request: pb.ClaimKafkaTopicsRequest, context: object
+    ) -> pb.ClaimKafkaTopicsResponse:
+        REQUEST_PARTITIONS.check(len(request.topic_ids))
+        topic_ids = [uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+        owners = await self._clusters.claim(_cluster_id(request.cluster_id), topic_ids)
+        return pb.ClaimKafkaTopicsResponse(other_owners=owners)
+
+    async def ListKafkaBrokers(
+        self, request: pb.ListKafkaBrokersRequest, context: object
+    ) -> AsyncIterator[pb.ListKafkaBrokersResponse]:
+        async for each in self.brokers():
+            yield each
+
+    async def ListKafkaTopics(
+        self, request: pb.ListKafkaTopicsRequest, context: object
+    ) -> AsyncIterator[pb.ListKafkaTopicsResponse]:
+        check_topic_names(request.topic)
+        async for page in self._clusters.topics(request.topic, with_counts=request.with_counts):
+            yield pb.ListKafkaTopicsResponse(
+                topics=[pb.KafkaTopic(**each._asdict()) for each in page]
+            )
+
+    async def ForgetKafkaBrokers(
+        self, request: pb.ForgetKafkaBrokersRequest, context: object
+    ) -> pb.ForgetKafkaBrokersResponse:
+        broker_id = request.broker_id if request.HasField("broker_id") else None
+        brokers, topics = await self._clusters.forget(_cluster_id(request.cluster_id), broker_id)
+        return pb.ForgetKafkaBrokersResponse(broker_ids=brokers, released_topics=topics)
+
+    async def brokers(self) -> AsyncIterator[pb.ListKafkaBrokersResponse]:
+        """The responses of `ListKafkaBrokers`."""
+        async for each in self._clusters.reports():
+            yield pb.ListKafkaBrokersResponse(
+                report=pb.KafkaBrokerReport.FromString(each.report),
+                age_ms=each.age_ms,
+                other_owners=each.other_owners,
+            )
+
+
+def _cluster_id(text: str) -> str:
+    """Kafka accepts any text as a cluster id."""
+    KAFKA_CLUSTER_ID.check(len(text))
+    if not text or "\0" in text:
+        raise InvalidRequestError("cluster_id must not be empty or contain NUL")
+    return text
