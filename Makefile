@@ -9,7 +9,7 @@ PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constra
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
 SOURCES := .ci libs services clients deploy tests protos/generate.py
-TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py
+TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py deploy/dist.py
 DATA ?= data
 BROKERS ?=
 INPUT ?=
@@ -46,12 +46,15 @@ lock: setup ## Refresh constraints.txt from what is installed
 	  $(BIN)/python -m pip freeze --exclude-editable; } > constraints.txt
 	@touch .venv/installed
 clean: ## Remove build output and caches
-	rm -rf build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
 
 java: ## Build the plugin for Apache Kafka (needs a JDK 17 and Maven)
 	@if command -v mvn > /dev/null && command -v javac > /dev/null; then mvn -q -B -f clients/kafka-plugin/pom.xml package -DskipTests; \
 	else echo 'The plugin for Apache Kafka is left out: it needs a JDK 17 and Maven (mvn)'; fi
+dist: setup ## Build the wheel, the plugin and the Helm chart into dist/, with checksums (needs a JDK 17, Maven and helm)
+	@rm -rf dist
+	@PATH="$$PATH:$(CURDIR)/build/tools/bin" $(BIN)/python deploy/dist.py dist
 
 ##@ Check
 fmt: setup ## Format the code
@@ -115,4 +118,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status

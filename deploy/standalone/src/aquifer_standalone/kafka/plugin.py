@@ -33,12 +33,8 @@ async def plugin_jar() -> Path:
 def _is_fresh() -> bool:
     if not _is_whole(_JAR):
         return False
-    files = [
-        file
-        for source in _SOURCES
-        for file in (source.rglob("*") if source.is_dir() else (source,))
-        if file.suffix in (".java", ".xml", ".proto")
-    ]
+    # Folders count too: only their time shows that a file was removed.
+    files = [file for source in _SOURCES for file in (source, *source.rglob("*"))]
     return _JAR.stat().st_mtime >= max(file.stat().st_mtime for file in files)
 
 
