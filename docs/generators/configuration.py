@@ -129,6 +129,9 @@ def _shared_rows(group: type[BaseModel]) -> Iterator[tuple[str, ...]]:
         for service in SERVICES
         for name, _, default in variables(*service_settings(service))
     }
+    for settings, prefix in map(service_settings, SERVICES):
+        if settings.well_known_address:
+            defaults[f"{prefix}GRPC__LISTEN"] = f"`{settings.well_known_address}`"
     uses = _uses(group)
     for name, field, _ in variables(group, ""):
         found = list(

@@ -6,6 +6,7 @@ A process has one settings class derived from `ServiceSettings` with its own pre
 
 from enum import StrEnum
 from pathlib import Path
+from typing import ClassVar
 
 from pydantic import BaseModel, ConfigDict, Field, PositiveFloat, PositiveInt
 from pydantic_settings import BaseSettings, SettingsConfigDict
@@ -217,6 +218,9 @@ class ServiceSettings(BaseSettings):
         use_attribute_docstrings=True,
         hide_input_in_errors=True,
     )
+
+    well_known_address: ClassVar[str | None] = None
+    """Where the service's program listens unless `GRPC__LISTEN` is set. A server within another program takes a free port."""
 
     grpc: GrpcServerSettings = GrpcServerSettings()
     """gRPC server settings."""

@@ -45,6 +45,8 @@ class RoleSettings(Group):
 class ManagerSettings(ServiceSettings):
     """Settings of the manager service."""
 
+    well_known_address = "127.0.0.1:7300"
+
     storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
     """`remote.log.storage.manager.class.name` and `remote.log.storage.*`."""
     metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)

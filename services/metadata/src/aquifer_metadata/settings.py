@@ -92,6 +92,8 @@ class RemoteLogSettings(Group):
 class MetadataSettings(ServiceSettings):
     """Settings of the metadata service."""
 
+    well_known_address = "127.0.0.1:7200"
+
     database: DatabaseSettings = DatabaseSettings()
     """PostgreSQL."""
     cluster: ClusterSettings = ClusterSettings()

@@ -251,6 +251,8 @@ class MetadataLinkSettings(Group):
 class StorageSettings(ServiceSettings):
     """Settings of the storage service."""
 
+    well_known_address = "127.0.0.1:7100"
+
     workers: int = Field(default=1, ge=1, le=64)
     """Worker processes sharing the port and the disk cache. Memory budgets and connection limits apply per worker."""
     grpc: GrpcServerSettings = GrpcServerSettings(stream_window_bytes=MIB)

@@ -3,13 +3,24 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+from aquifer_coordinator.settings import CoordinatorSettings
+from aquifer_manager.settings import ManagerSettings
+from aquifer_metadata.settings import MetadataSettings
+from aquifer_storage.settings import StorageSettings
+
 SCRIPT = """
 import asyncio, sys
 from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 from aquifer_core.errors import InvalidConfigurationError
 
+class Settings(ServiceSettings):
+    well_known_address = "127.0.0.1:7100"
+
 async def main(settings):
+    if "address" in sys.argv:
+        return print(settings.grpc.listen)
     print(type(asyncio.get_running_loop()).__module__)
     if "fail" in sys.argv:
         raise RuntimeError("unforeseen")
@@ -17,7 +28,7 @@ async def main(settings):
         raise InvalidConfigurationError("key: say what")
 
 arguments = [a for a in sys.argv[1:] if a.startswith("--")]
-run_service("aquifer-rpc", ServiceSettings, "AQUIFER_UNIT_", main, argv=arguments)
+run_service("aquifer-rpc", Settings, "AQUIFER_UNIT_", main, argv=arguments)
 """
 
 
@@ -38,6 +49,28 @@ def test_a_service_runs_on_uvloop_where_it_is_installed(tmp_path: Path) -> None:
     done = run(tmp_path)
 
     assert (done.returncode, done.stdout) == (0, "uvloop\n")
+
+
+@pytest.mark.parametrize(
+    ("variables", "address"),
+    [
+        ({}, "127.0.0.1:7100"),
+        ({"AQUIFER_UNIT_GRPC__REFLECTION": "false"}, "127.0.0.1:7100"),
+        ({"AQUIFER_UNIT_GRPC__LISTEN": "127.0.0.1:0"}, "127.0.0.1:0"),
+        ({"aquifer_unit_grpc": '{"listen": "127.0.0.2:1"}'}, "127.0.0.2:1"),
+    ],
+)
+def test_a_program_takes_its_well_known_address_unless_it_is_given_one(
+    tmp_path: Path, variables: dict[str, str], address: str
+) -> None:
+    assert run(tmp_path, "address", **variables).stdout == f"{address}\n"
+
+
+def test_the_settings_of_a_service_still_ask_for_a_free_port() -> None:
+    services = (StorageSettings, MetadataSettings, ManagerSettings, CoordinatorSettings)
+    assert {each.model_fields["grpc"].default.listen for each in services} == {"127.0.0.1:0"}
+    known = ["127.0.0.1:7100", "127.0.0.1:7200", "127.0.0.1:7300", None]
+    assert [each.well_known_address for each in services] == known
 
 
 def test_a_misspelt_setting_ends_with_code_2_and_one_line(tmp_path: Path) -> None:

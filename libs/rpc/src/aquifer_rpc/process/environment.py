@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeVar, get_args
 from aquifer_core.config.text import find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from pydantic import BaseModel, SecretStr, ValidationError
-from pydantic_settings import BaseSettings
+from pydantic_settings import BaseSettings, EnvSettingsSource
 from pydantic_settings.exceptions import SettingsError
 
 NESTED_DELIMITER = "__"
@@ -42,6 +42,13 @@ def load_settings(
         raise _refused(name, f"{name}: {first['msg']}") from None
     except SettingsError as error:
         raise _refused(prefix, f"{prefix}*: {error}") from None
+
+
+def is_in_environment(
+    settings_type: type[BaseSettings], prefix: str, group: str, field: str
+) -> bool:
+    """Whether the environment sets a field of a group, by its own variable or in the group's JSON."""
+    return field in EnvSettingsSource(settings_type, env_prefix=prefix)().get(group, {})
 
 
 def refuse_unknown_variables(

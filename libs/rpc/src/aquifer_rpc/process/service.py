@@ -17,7 +17,7 @@ from aquifer_core.errors import (
 from aquifer_core.text.escaping import one_line
 
 from aquifer_rpc.process.allocator import keep_freed_memory
-from aquifer_rpc.process.environment import load_settings, suspicious_secrets
+from aquifer_rpc.process.environment import is_in_environment, load_settings, suspicious_secrets
 from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
 from aquifer_rpc.process.open_files import raise_open_files_limit
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -60,7 +60,7 @@ def run_service(
     if arguments:
         sys.exit(_answer(name, prefix, arguments))
     try:
-        settings = load_settings(settings_type, prefix)
+        settings = _program_settings(settings_type, prefix)
         keep_freed_memory()
         configure_logging(settings.log, name)
         raise_open_files_limit()
@@ -90,6 +90,15 @@ def own_stop_s(settings: ServiceSettings) -> float:
     """Worst-case shutdown time: draining, plus the final export to an unresponsive collector."""
     grpc = settings.grpc
     return grpc.drain_delay_s + grpc.drain_grace_s + 2 * settings.telemetry.export_timeout_s
+
+
+def _program_settings(settings_type: type[S], prefix: str) -> S:
+    settings = load_settings(settings_type, prefix)
+    address = settings_type.well_known_address
+    if address is None or is_in_environment(settings_type, prefix, "grpc", "listen"):
+        return settings
+    grpc = settings.grpc.model_copy(update={"listen": address})
+    return settings.model_copy(update={"grpc": grpc})
 
 
 @contextmanager
