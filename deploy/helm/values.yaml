@@ -70,6 +70,17 @@ tls:
   # A DNS name in that certificate.
   serverName: aquifer
 
+# Services for Apache Kafka outside this Kubernetes cluster, one for storage and one for metadata. They need security.enabled.
+external:
+  # LoadBalancer or NodePort; empty for none.
+  type: ""
+  # The networks that a load balancer admits, such as 192.0.2.0/24; empty for all.
+  sourceRanges: []
+  # Of each Service, such as those that make a load balancer internal or give it a name.
+  annotations:
+    storage: {}
+    metadata: {}
+
 # OTLP/gRPC collector, such as http://otel-collector:4317.
 otlpEndpoint: ""
 clusterDomain: cluster.local

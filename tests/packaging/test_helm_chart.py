@@ -50,6 +50,37 @@ def test_the_default_release_has_only_what_apache_kafka_needs():
     }
 
 
+def test_nothing_is_reachable_from_outside_by_default():
+    assert not [
+        each for each in of_kind(render(broker=BROKERS), "Service").values() if "type" in each
+    ]
+
+
+def test_external_services_lead_to_storage_and_metadata_and_no_policy_blocks_them():
+    external = {
+        "type": "LoadBalancer",
+        "sourceRanges": ["192.0.2.0/24"],
+        "annotations": {"storage": {"example.com/name": "storage"}},
+    }
+    manifests = render(
+        external=external, broker=BROKERS, coordinator={"networkPolicy": {"enabled": True}}
+    )
+    services = {
+        name: each for name, each in of_kind(manifests, "Service").items() if "type" in each
+    }
+    assert services.keys() == {"aquifer-external-storage", "aquifer-external-metadata"}
+    [policy] = of_kind(manifests, "NetworkPolicy").values()
+    for name, port in (("storage", 7100), ("metadata", 7200)):
+        service = services[f"aquifer-external-{name}"]
+        assert service["loadBalancerSourceRanges"] == external["sourceRanges"]
+        assert [each["port"] for each in service["ports"]] == [port]
+        selected = [pod for pod in pods(manifests) if pod.matches(service["selector"])]
+        assert selected == pods_of(manifests, name)
+        assert not any(pod.is_selected(policy["podSelector"]) for pod in selected)
+        metadata = manifests["Service", f"aquifer-external-{name}"]["metadata"]
+        assert metadata.get("annotations") == external["annotations"].get(name)
+
+
 def test_the_default_release_is_secure_and_pods_get_only_their_own_token():
     extra = f"dashboard viewer sha256:{'a' * 64}"
     manifests = render(broker=BROKERS, security={"identities": [extra]}, console=OFF)
@@ -102,6 +133,17 @@ def test_the_console_gets_the_viewers_token_and_no_private_key():
     assert {"aquifer.example.com", f"aquifer-console.{DOMAIN}"} <= hosts
     assert given["AQUIFER_ADMIN_TRACE_VIEWER"] == console["traceViewer"]
     assert given["AQUIFER_ADMIN_MANAGER"].count(",") == 1
+
+
+def test_the_documented_values_for_an_outside_kafka_give_the_console_its_client_file():
+    page = (ROOT / "docs/install/kubernetes.md").read_text()
+    section = page.partition("## Apache Kafka outside the cluster")[2]
+    manifests = render(**yaml.safe_load(section.split("```")[1].removeprefix("yaml")))
+    assert ("Service", "aquifer-external-storage") in manifests
+    pod = first_pod(manifests, "console")
+    folder = variables(pod)["AQUIFER_ADMIN_COMMAND_CONFIG"].rpartition("/")[0]
+    [mount] = (each for each in pod.container["volumeMounts"] if each["mountPath"] == folder)
+    assert mount["name"] in {each["name"] for each in pod.spec["volumes"]}
 
 
 def test_an_own_secret_may_lack_the_viewers_token_so_the_console_must_be_asked_for():
@@ -287,6 +329,8 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"security": {"identities": ["a admin cert:a"]}}, "identities"),
         ({"security": {"identities": ["a viewer cert:a"]}}, "tls.clientAuth"),
         ({"tls": {"clientAuth": True}}, "tls.existingSecret"),
+        ({"external": {"type": "NodePort"}, "security": OFF}, "security.enabled"),
+        ({"external": {"type": "NodePort", "sourceRanges": ["192.0.2.0/24"]}}, "sourceRanges"),
         ({"brokers": BROKERS}, "brokers"),
         ({"storage": {"replicaCount": 3}}, "replicaCount"),
         ({"storage": {"persistence": {}}}, "persistence"),
