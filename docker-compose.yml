@@ -84,7 +84,7 @@ services:
       AQUIFER_STORAGE_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
       AQUIFER_STORAGE_LOG__FORMAT: json
     ports:
-      - "${AQUIFER_BIND:-127.0.0.1}:7100:7100"
+      - "${AQUIFER_SERVICES_BIND:-${AQUIFER_BIND:-127.0.0.1}}:7100:7100"
     healthcheck:
       <<: *health
       test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7100"]
@@ -107,7 +107,7 @@ services:
       AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
       AQUIFER_METADATA_LOG__FORMAT: json
     ports:
-      - "${AQUIFER_BIND:-127.0.0.1}:7200:7200"
+      - "${AQUIFER_SERVICES_BIND:-${AQUIFER_BIND:-127.0.0.1}}:7200:7200"
     healthcheck:
       <<: *health
       test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7200"]

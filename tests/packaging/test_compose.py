@@ -15,7 +15,14 @@ from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
 from aquifer_rpc.process.environment import load_settings
 from aquifer_storage.settings import StorageSettings
-from fixtures.deployment.compose import COMPOSE, COMPOSE_FILE, SERVICES, VARIABLE, resolved
+from fixtures.deployment.compose import (
+    COMPOSE,
+    COMPOSE_FILE,
+    SERVICES,
+    VARIABLE,
+    resolved,
+    services_only,
+)
 from fixtures.deployment.members import ROOT
 
 _BROKERS = sorted(name for name in SERVICES if name.startswith("broker-"))
@@ -111,9 +118,9 @@ def _variables_of(parameter: Any) -> list[str]:
 
 def test_every_variable_of_the_file_is_explained_and_no_other() -> None:
     page = (ROOT / "deploy/docker/README.md").read_text()
-    assert set(re.findall(r"`(AQUIFER_\w+)`", page)) == {
-        name for name, _ in VARIABLE.findall(COMPOSE_FILE.read_text().replace("$${", ""))
-    }
+    assert set(re.findall(r"`(AQUIFER_\w+)`", page)) == set(
+        re.findall(r"(?<!\$)\$\{(\w+)", COMPOSE_FILE.read_text())
+    )
 
 
 def test_credentials_and_addresses_of_both_ends_agree(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -269,6 +276,41 @@ def test_the_coordinator_advertises_its_name_in_the_network() -> None:
     variables = SERVICES["coordinator"]["environment"]
     port = variables["AQUIFER_COORDINATOR_GRPC__LISTEN"].rpartition(":")[2]
     assert variables["AQUIFER_COORDINATOR_ADVERTISED"] == f"coordinator:{port}"
+
+
+def test_the_services_only_form_names_nothing_that_it_leaves_out() -> None:
+    services = services_only()
+    assert services.keys() == {"postgres", "minio", "storage", "metadata", "console"}
+    assert services["storage"]["environment"]["AQUIFER_STORAGE_METADATA__ENDPOINTS"]
+    for service in services.values():
+        hosts = re.findall(r"([a-z][\w-]+):\d{4,5}\b", " ".join(service["environment"].values()))
+        assert {*hosts, *service.get("depends_on", ())} <= services.keys()
+
+
+@pytest.mark.parametrize(
+    ("shell", "ports"),
+    [
+        ({}, set()),
+        ({"AQUIFER_SERVICES_BIND": "192.0.2.1"}, {7100, 7200}),
+        ({"AQUIFER_BIND": "192.0.2.1"}, {7100, 7200, 7500, 7501, 7600, 7900}),
+    ],
+)
+def test_other_hosts_reach_only_the_ports_that_were_asked_for(
+    shell: dict[str, str], ports: set[int]
+) -> None:
+    published = [port.split(":") for s in services_only(**shell).values() for port in s["ports"]]
+    assert {int(port) for address, port, _ in published if address != "127.0.0.1"} == ports
+
+
+def test_the_console_gets_kafkas_address_and_client_file_on_request() -> None:
+    given = {"AQUIFER_ADMIN_BOOTSTRAP": "kafka:9092", "AQUIFER_ADMIN_COMMAND_CONFIG": "./client"}
+    assert not any(map(services_only()["console"]["environment"].get, given))
+    console = services_only(**given)["console"]
+    [mount] = console["volumes"]
+    assert (mount["source"], mount["read_only"]) == ("./client", True)
+    assert [console["environment"][name] for name in given] == ["kafka:9092", mount["target"]]
+    command: Any = typer.main.get_command(app).commands["console"]  # type: ignore[attr-defined]
+    assert given.keys() <= {name for each in command.params for name in _variables_of(each)}
 
 
 def _broker_config(name: str) -> BrokerConfig:
