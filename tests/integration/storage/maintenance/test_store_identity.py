@@ -1,6 +1,8 @@
 """Storage beside the real metadata service, without a manager: identity, stalled deletions and the sweep."""
 
 import json
+import re
+import shlex
 import shutil
 import socket
 
@@ -172,9 +174,29 @@ async def test_a_running_service_stops_writing_until_the_store_is_adopted(servic
         location = f"file://{tmp_path}/store/"
         status = await services.admin.run("status", "--json")
         assert any(location in (each["error"] or "") for each in status.document["services"])
-        await services.admin.json("store", "adopt", location)
+        adopted = await services.admin.json("store", "adopt", location.rstrip("/"))
+        assert adopted["location"] == location
         await eventually(is_accepted)
     await assert_refused(services, "is missing", folder="other")
+
+
+async def test_adopting_the_store_of_a_service_that_cannot_start_and_undoing_it(
+    services, tmp_path, metadata_channel
+):
+    view, other = GrpcMetadataView(metadata_channel), f"file://{tmp_path}/other/"
+    async with services.storage():
+        before = await view.binding()
+        refused = await services.admin.run("store", "adopt", other)
+        assert (refused.code, await view.binding()) == (1, before)
+        assert before.location in refused.err
+    await assert_refused(services, f"aquifer store adopt {other}", folder="other")
+    adopted = await services.admin.run("store", "adopt", other)
+    (undo,) = re.findall(r"`aquifer (store adopt [^`]+)`", adopted.out)
+    async with services.storage(folder="other"):
+        undone = await services.admin.json(*shlex.split(undo))
+        assert list(undone["storage_locations"].values()) == [other]
+    async with services.storage():
+        assert await view.binding() == before
 
 
 async def test_status_detects_the_wrong_store_of_an_unlinked_service(services):

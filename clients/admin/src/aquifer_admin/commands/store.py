@@ -5,11 +5,11 @@ from typing import Annotated
 import typer
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.text.amounts import as_duration
-from aquifer_core.text.escaping import shell_word
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.output import documents
 from aquifer_admin.services.connection import Session
-from aquifer_admin.store.binding import adopt_store, share_store
+from aquifer_admin.store.binding import Adoption, adopt_store, share_store
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
 
@@ -31,24 +31,46 @@ async def adopt(
     session: Session,
     location: Annotated[
         str,
-        typer.Argument(
-            help="Such as s3://BUCKET/PREFIX, exactly as the storage service printed it."
-        ),
+        typer.Argument(help="Such as s3://BUCKET/PREFIX, as the storage service printed it."),
     ],
+    *,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Even if the running storage services have other stores."),
+    ] = False,
 ) -> Report:
     """Let storage use a store that it refuses as not the one metadata describes.
 
     Segments that the store lacks stay unreadable, and storage services on any other store stop copying and deleting.
     """
-    previous = await adopt_store(session.metadata, location)
-    undo = f" To undo this, adopt {shell_word(previous.location)}." if previous else ""
+    adoption = await adopt_store(session, location, force=force)
     return Report(
         document={
-            "location": location,
-            "previous_location": previous.location if previous else None,
+            "location": adoption.location,
+            "previous_location": adoption.previous_location,
+            "storage_locations": adoption.served,
         },
-        body=f"Adopted {location}.{undo}",
+        body=_adopted(adoption),
     )
+
+
+def _adopted(adoption: Adoption) -> str:
+    sentences = [f"Adopted {adoption.location}."]
+    if not adoption.served:
+        sentences.append(
+            "No storage service answered to confirm this location; start them, and check `aquifer status`."
+        )
+    sentences += [
+        f"Storage at {address} has {location}, and stops copying and deleting."
+        for address, location in adoption.served.items()
+        if location != adoption.location
+    ]
+    if (previous := adoption.previous_location) and previous != adoption.location:
+        # By then no running service may have the previous store.
+        sentences.append(
+            f"To undo this, run `aquifer store adopt {shell_arguments(previous, options='--force')}`."
+        )
+    return " ".join(sentences)
 
 
 @command(app, "share")

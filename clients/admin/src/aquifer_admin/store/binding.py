@@ -1,16 +1,62 @@
 """Overrides the checks that tie a cluster to its store."""
 
+import asyncio
+from dataclasses import dataclass
+
 from aquifer.metadata.v1.remote_store_service_pb2 import DescribeOwnerResponse, StoreBinding
+from aquifer_core.errors import AquiferError
 
+from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.storage import Storage
+from aquifer_admin.store.locations import choose_location, complete_location
 
 
-async def adopt_store(metadata: Metadata, location: str) -> StoreBinding | None:
-    """Binds the metadata to a store, unless the binding changes meanwhile. Returns the previous one."""
-    current = await metadata.get_store_binding()
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Adoption:
+    """The result of adopting a store.
+
+    Attributes:
+        location: as storage services spell it.
+        served: the location of each storage service that answered, by address.
+    """
+
+    location: str
+    previous_location: str | None
+    served: dict[str, str]
+
+
+async def adopt_store(session: Session, typed: str, *, force: bool = False) -> Adoption:
+    """Binds the metadata to a store, unless the binding changes meanwhile.
+
+    Args:
+        force: also if the storage services that answer have other stores.
+
+    Raises:
+        PreconditionError: `typed` does not clearly name the store of a storage service.
+        InvalidRequestError: it is not a location.
+    """
+    current = await session.metadata.get_store_binding()
     previous = current.binding if current.HasField("binding") else None
-    await metadata.put_store_binding(binding=StoreBinding(location=location), expected=previous)
-    return previous
+    previous_location = previous.location if previous else None
+    replicas = session.storage_replicas
+    answers = await asyncio.gather(*map(_location_of, replicas))
+    served = {each.address: found for each, found in zip(replicas, answers, strict=True) if found}
+    location = (
+        complete_location(typed) if force else choose_location(typed, served, previous_location)
+    )
+    await session.metadata.put_store_binding(
+        binding=StoreBinding(location=location), expected=previous
+    )
+    return Adoption(location=location, previous_location=previous_location, served=served)
+
+
+async def _location_of(storage: Storage) -> str:
+    """Empty if it does not answer, as is usual here: a service that refuses its store at its start exits."""
+    try:
+        return (await storage.get_capabilities()).location
+    except AquiferError:
+        return ""
 
 
 async def share_store(metadata: Metadata) -> DescribeOwnerResponse:

@@ -1,0 +1,79 @@
+"""Finds the location that an operator means. Storage services compare locations exactly."""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
+from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.redaction import quotable
+
+_SCHEMES: Final = {"s3a": "s3", "s3n": "s3", "gcs": "gs", "azure": "az"}
+_LOCATION: Final = re.compile(r"(?:s3|gs|az)://[^/\s@]+/.*|file:///.*", re.DOTALL)
+
+
+def choose_location(typed: str, served: Mapping[str, str], bound: str | None) -> str:
+    """The location of a storage service that `typed` means. If none answered, `typed` in their spelling.
+
+    Args:
+        served: the locations of the storage services that answered, by address.
+        bound: the location in metadata.
+
+    Raises:
+        PreconditionError: it means none of their locations, or several.
+        InvalidRequestError: it is not a location.
+    """
+    if typed in served.values():
+        return typed
+    if served:
+        meant = {each for each in served.values() if _means(typed, each)}
+        if len(meant) == 1:
+            return meant.pop()
+        theirs = ", ".join(f"{address} has {each}" for address, each in served.items())
+        raise _refusal(
+            f"no storage service that answers has exactly {quotable(typed)}: {theirs}. Give one of these,"
+            " or add --force to adopt the store of a service that is stopped; those on other stores then stop copying and deleting"
+        )
+    location = complete_location(typed)
+    if bound and bound != location and _means(location, bound) and _LOCATION.fullmatch(bound):
+        # A key prefix need not end with a slash, so these can be two stores.
+        raise _refusal(
+            f"no storage service answers to tell {location} from {bound}, which metadata has."
+            f" Run `aquifer store adopt {shell_arguments(bound)}`, or add --force if the key prefix has changed"
+        )
+    return location
+
+
+def complete_location(typed: str) -> str:
+    """`typed` with the scheme and the slash after the bucket that every storage service has.
+
+    Raises:
+        InvalidRequestError: it is not a location.
+    """
+    scheme, path = _split(typed)
+    location = f"{scheme}://{path}" if "/" in path else f"{scheme}://{path.strip()}/"
+    if not path or not _LOCATION.fullmatch(location):
+        raise InvalidRequestError(
+            f"{quotable(typed)!r} is not a store's location; give s3://BUCKET/PREFIX, gs://BUCKET/PREFIX,"
+            " az://CONTAINER/PREFIX or file://ROOT/PREFIX, as the storage service printed it"
+        )
+    return location
+
+
+def _means(typed: str, location: str) -> bool:
+    (scheme, path), (actual_scheme, actual_path) = _split(typed.strip()), _split(location)
+    return scheme in ("", actual_scheme) and _names(path) == _names(actual_path)
+
+
+def _split(text: str) -> tuple[str, str]:
+    scheme, separator, path = text.lstrip().partition("://")
+    return (_SCHEMES.get(scheme.lower(), scheme.lower()), path) if separator else ("", scheme)
+
+
+def _names(path: str) -> list[str]:
+    bucket, *folders = path.split("/")
+    return [bucket.lower(), *filter(None, folders)]
+
+
+def _refusal(text: str) -> PreconditionError:
+    return PreconditionError(f"nothing changed: {text}", reason=ErrorReason.STORE_MISMATCH)
