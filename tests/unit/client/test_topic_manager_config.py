@@ -49,7 +49,7 @@ def test_credentials_in_java_and_librdkafka_form(credentials):
         ({"security.protocol": "SASL_PLAINTEXT"}, "sasl.mechanism"),
         (SASL | {"sasl.mechanism": "GSSAPI"}, "sasl.mechanism"),
         (SASL | {"sasl.jaas.config": 'M required password="secret";'}, "sasl.jaas.config"),
-        ({"security.protocol": "SSL", "ssl.truststore.type": "JKS"}, "ssl.truststore.type"),
+        ({"security.protocol": "SSL", "ssl.truststore.type": "PKCS11"}, "ssl.truststore.type"),
         ({"security.protocol": "SSL", "ssl.keystore.location": __file__}, "ssl.keystore.location"),
     ],
 )

@@ -1,85 +1,127 @@
-"""Translates Kafka's client security properties into aiokafka's arguments."""
+"""Translates Kafka's client security properties, under Java's or librdkafka's names, for aiokafka and librdkafka."""
 
+import difflib
 import re
-import ssl
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_client.kafka_tls import stores
+from aquifer_client.kafka_tls.handshake import Handshake
+from aquifer_client.kafka_tls.properties import invalid, take_choice
+from aquifer_client.kafka_tls.stores import Identity, Trust
 
-_LIBRDKAFKA_NAMES: Final = {
+JAVA_NAMES: Final = {
     "sasl.mechanisms": "sasl.mechanism",
-    "ssl.ca.location": "ssl.truststore.location",
-    "ssl.certificate.location": "ssl.keystore.location",
+    "ssl.ca.location": stores.TRUSTSTORE,
+    "ssl.ca.pem": stores.CERTIFICATES,
+    "ssl.certificate.location": stores.KEYSTORE,
+    "ssl.certificate.pem": stores.CHAIN,
+    "ssl.key.pem": stores.KEY,
 }
+"""By librdkafka's name of the same property."""
+
+_KEYS: Final = (
+    *JAVA_NAMES,
+    *JAVA_NAMES.values(),
+    *(f"ssl.{store}store.{part}" for store in ("trust", "key") for part in ("type", "password")),
+    *("security.protocol", "sasl.jaas.config", "sasl.username", "sasl.password"),
+    *("ssl.key.location", "ssl.key.password", "ssl.protocol", "ssl.enabled.protocols"),
+    *("ssl.cipher.suites", "ssl.endpoint.identification.algorithm"),
+)
+_JAVA_TUNING: Final = re.compile(
+    r"ssl\.(provider|(key|trust)manager\.algorithm|secure\.random\.implementation)"
+    r"|sasl\.login\.(refresh\..+|(connect|read)\.timeout\.ms|retry\.backoff(\.max)?\.ms)"
+    r"|sasl\.kerberos\.ticket\.renew\..+"
+)
+_JAVA_CODE: Final = re.compile(r"security\.providers|(ssl|sasl)\.(?!oauthbearer).+\.class")
+_OTHER_MECHANISMS: Final = ("sasl.kerberos.", "sasl.oauthbearer.")
+_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 _JAAS_OPTION: Final = re.compile(r"""(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;"']+))""")
 
 
 def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Keyword arguments for any aiokafka client, from Java or librdkafka property names.
+    """Keyword arguments for any aiokafka client.
 
-    Reads the PEM files, so call it again to pick up renewed certificates.
+    Reads the stores, so call it again to pick up renewed certificates.
 
     Raises:
         InvalidConfigurationError: a property is invalid or would have no effect. The message has no secret.
     """
-    unused = {_LIBRDKAFKA_NAMES.get(key, key): value for key, value in properties.items()}
-    protocol = _choice(
-        unused, "security.protocol", "PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"
-    )
+    protocol, unused = _protocol_and_rest(properties)
     arguments: dict[str, Any] = {"security_protocol": protocol}
     if protocol.endswith("SSL"):
-        arguments["ssl_context"] = _ssl_context(unused)
+        context = arguments["ssl_context"] = Trust.take(unused).new_context()
+        Identity.take(unused).load_into(context)
+        Handshake.take(unused).apply_to(context)
     if protocol.startswith("SASL"):
-        arguments |= _sasl_arguments(unused)
+        names = ("sasl_mechanism", "sasl_plain_username", "sasl_plain_password")
+        arguments |= zip(names, _take_login(unused), strict=True)
     if unused:
-        raise _invalid(
-            min(unused), f"is not supported with security.protocol={protocol}; remove it"
-        )
+        raise invalid(min(unused), f"is not supported with security.protocol={protocol}; remove it")
     return arguments
 
 
-def _ssl_context(unused: dict[str, str]) -> ssl.SSLContext:
-    for store in ("truststore", "keystore"):
-        _choice(unused, f"ssl.{store}.type", "PEM")
-    key = "ssl.truststore.location"
-    try:
-        context = ssl.create_default_context(cafile=unused.pop(key, None))
-        key = "ssl.keystore.location"
-        if key in unused:
-            password = unused.pop("ssl.key.password", "")
-            context.load_cert_chain(unused.pop(key), unused.pop("ssl.key.location", None), password)
-    except OSError as error:
-        raise _invalid(key, f"cannot be loaded ({error}); set it to a readable PEM file") from error
-    identification = _choice(unused, "ssl.endpoint.identification.algorithm", "HTTPS", "NONE", "")
-    context.check_hostname = identification == "HTTPS"
-    return context
+def librdkafka_security(properties: Mapping[str, str]) -> dict[str, str]:
+    """Properties for any librdkafka client. It is left to judge those that `security_arguments` does not support.
+
+    Raises:
+        InvalidConfigurationError: a property is invalid. The message has no secret.
+    """
+    protocol, unused = _protocol_and_rest(properties)
+    found = {"security.protocol": protocol}
+    if protocol.endswith("SSL"):
+        for part in (Trust.take(unused), Identity.take(unused), Handshake.take(unused)):
+            found |= part.librdkafka()
+    if protocol.startswith("SASL") and unused.get("sasl.mechanism", "").upper() in _MECHANISMS:
+        names = ("sasl.mechanism", "sasl.username", "sasl.password")
+        found |= zip(names, _take_login(unused), strict=True)
+    idle = unused_prefixes(protocol)
+    return found | {key: value for key, value in unused.items() if not key.startswith(idle)}
 
 
-def _sasl_arguments(unused: dict[str, str]) -> dict[str, str]:
+def unused_prefixes(protocol: str) -> tuple[str, ...]:
+    """Those of `ssl.` and `sasl.` whose properties have no effect with a security protocol."""
+    return tuple(f"{layer}." for layer in ("sasl", "ssl") if layer.upper() not in protocol.upper())
+
+
+def check_spelling(key: str) -> None:
+    """Raises `InvalidConfigurationError` if the key is nearly that of a security property."""
+    is_known = key in _KEYS or key == "ssl.crl.location"  # only librdkafka has that one
+    if not is_known and (meant := difflib.get_close_matches(key, _KEYS, n=1, cutoff=0.87)):
+        raise invalid(key, f"is unknown; did you mean {meant[0]}?")
+
+
+def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+    unused = {}
+    for key, value in properties.items():
+        if _JAVA_CODE.fullmatch(key):
+            if value:
+                raise invalid(
+                    key,
+                    "names Java code, which this client cannot run; use a PLAIN or SCRAM login or a key store without it",
+                )
+        elif not _JAVA_TUNING.fullmatch(key):
+            check_spelling(key)
+            unused[JAVA_NAMES.get(key, key)] = value
+    protocols = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
+    return take_choice(unused, "security.protocol", *protocols), unused
+
+
+def _take_login(unused: dict[str, str]) -> list[str]:
+    """The mechanism, user name and password."""
     options = {
         name: bare or re.sub(r"\\(.)", r"\1", quoted)
         for name, _, quoted, bare in _JAAS_OPTION.findall(unused.pop("sasl.jaas.config", ""))
     }
     if "sasl.mechanism" not in unused:
-        raise _invalid("sasl.mechanism", "is missing; set it to the listener's mechanism")
-    mechanism = _choice(unused, "sasl.mechanism", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-    arguments = {"sasl_mechanism": mechanism}
+        raise invalid("sasl.mechanism", "is missing; set it to the listener's mechanism")
+    login = [take_choice(unused, "sasl.mechanism", *_MECHANISMS)]
+    if options.get("tokenauth", "").lower() == "true":
+        raise invalid("sasl.jaas.config", "has a delegation token; log in as a user instead")
     for name in ("username", "password"):
         if not (value := unused.pop(f"sasl.{name}", options.get(name, ""))):
-            raise _invalid("sasl.jaas.config", f"has no {name}; add it there or set sasl.{name}")
-        arguments[f"sasl_plain_{name}"] = value
-    return arguments
-
-
-def _choice(unused: dict[str, str], key: str, default: str, *others: str) -> str:
-    value = unused.pop(key, default).strip().upper()
-    if value not in (default, *others):
-        raise _invalid(key, f"must be {' or '.join(filter(None, (default, *others)))}")
-    return value
-
-
-def _invalid(key: str, problem: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(
-        f"Kafka client property {key} {problem}", metadata={"key": key}
-    )
+            raise invalid("sasl.jaas.config", f"has no {name}; add it there or set sasl.{name}")
+        login.append(value)
+    for key in [each for each in unused if each.startswith(_OTHER_MECHANISMS)]:
+        del unused[key]
+    return login

@@ -1,10 +1,14 @@
 """Client properties, and the options that are refused before any connection is made."""
 
+from functools import partial
+
 import pytest
 from aquifer_admin import cli
+from aquifer_admin.kafka.clients import create_client
 from aquifer_admin.kafka.settings import ClientSettings, Security
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.settings import TlsClientSettings
+from confluent_kafka import Producer
 
 LOGIN = {"sasl.mechanism": "PLAIN", "sasl.username": "alice", "sasl.password": "Tr0ub4dor"}
 
@@ -55,11 +59,24 @@ def test_the_protocol(tls_authority, properties, has_tls, listener, protocol):
     assert ("ssl.ca.location" in found) == (has_tls and protocol.endswith("SSL"))
 
 
+def test_the_tls_options_do_not_replace_stores_in_properties(tls_authority):
+    files = {"certificate_file": tls_authority.certificate_file, "key_file": tls_authority.key_file}
+    own = {
+        "ssl.truststore.certificates": tls_authority.ca_file.read_text(),
+        "ssl.keystore.certificate.chain": tls_authority.certificate_file.read_text(),
+        "ssl.keystore.key": tls_authority.key_file.read_text(),
+    }
+    found = Security(own, TlsClientSettings(ca_file=tls_authority.ca_file, **files)).librdkafka()
+    assert not [key for key in found if key.endswith(".location")]
+
+
 @pytest.mark.parametrize(
     "line",
     [
         "Tr0ub4dor",
-        "sasl.password Tr0ub4dor",
+        "Tr0ub4dor=",
+        "sasl.password",
+        r'sasl.jaas.config=M required password="Tr0ub4dor\n";',
         'sasl.password="Tr0ub4dor"',
         "sasl.password=Tr0ub4dor # mine",
         r"sasl.password=Tr0ub4dor\x",
@@ -69,6 +86,69 @@ def test_a_line_that_would_be_misread_is_named_and_not_quoted(tmp_path, line):
     (file := tmp_path / "client.properties").write_text(f"sasl.username=alice\n{line}\n")
     with pytest.raises(InvalidConfigurationError, match="line 2") as raised:
         ClientSettings.read(None, file)
+    assert "Tr0ub4dor" not in raised.value.message
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "client.id: a b",
+        "client.id a b",
+        "\ufeff  Client.ID\t=\ta b \r\n",
+        "! comment \\\nclient.\\\n  id=a \\\r\n    b",
+        "client.id=old\rclient\\.id=\\u0061\\ b",
+    ],
+)
+def test_the_syntax_of_java(tmp_path, text):
+    (file := tmp_path / "client.properties").write_bytes(text.encode())
+    assert ClientSettings.read(None, file).tuning == {"client.id": "a b"}
+
+
+def test_the_file_of_a_java_application_starts_librdkafka(tmp_path):
+    text = """
+        security.protocol=PLAINTEXT
+        ssl.truststore.location=unused.jks
+        key.serializer=org.apache.kafka.common.serialization.StringSerializer
+        default.api.timeout.ms=60000
+        interceptor.classes=
+        group.id=billing
+        partition.assignment.strategy=org.apache.kafka.clients.consumer.RangeAssignor
+        acks=1
+        max.request.size=2000000
+        send.buffer.bytes=-1
+        isolation.level=read_committed
+    """
+    (file := tmp_path / "client.properties").write_text(text)
+    settings = ClientSettings.read(None, file)
+    assert settings.security == {"security.protocol": "PLAINTEXT"}
+    assert settings.tuning == {
+        "acks": "1",
+        "enable.idempotence": "false",
+        "message.max.bytes": "2000000",
+        "socket.send.buffer.bytes": "0",
+        "isolation.level": "read_committed",
+    }
+    create = partial(
+        create_client, Producer, defaults={"enable.idempotence": True}, tuning=settings.tuning
+    )
+    create(required={"isolation.level": "read_committed"})
+    with pytest.raises(InvalidConfigurationError, match=r"sets the client property isolation"):
+        create(required={"isolation.level": "read_uncommitted"})
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("securty.protocol=SSL", "did you mean security.protocol"),
+        ("ssl.trustore.password=Tr0ub4dor", "did you mean ssl.truststore.password"),
+        ("config.providers=file", "write out each"),
+        ("sasl.client.callback.handler.class=a.B", "names Java code"),
+    ],
+)
+def test_a_typo_or_java_code_is_refused(tmp_path, line, message):
+    (file := tmp_path / "client.properties").write_text(line)
+    with pytest.raises(InvalidConfigurationError, match=message) as raised:
+        Security(ClientSettings.read(None, file).security, None)
     assert "Tr0ub4dor" not in raised.value.message
 
 
@@ -88,6 +168,8 @@ def test_a_line_that_would_be_misread_is_named_and_not_quoted(tmp_path, line):
         ("consume t --bootstrap localhost", "host:port"),
         ("consume t --bootstrap localhost:70000", "host:port"),
         ("consume t --command-config no-such-file", "No such file"),
+        ("metadata export", "give --bootstrap-server"),
+        ("metadata import --bootstrap a:1 --property Tr0ub4dor", "KEY=VALUE"),
         ("groups list --property linger.ms=1", "no effect"),
         ("groups reset g", "give one of"),
         ("groups reset g --to-offset 0 --to-latest", "cannot be used together"),

@@ -1,7 +1,9 @@
 """`aquifer metadata import` and `export`: between a metadata topic and PostgreSQL."""
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -9,6 +11,7 @@ from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, USE_TOP
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.health.audit import audit_database
+from aquifer_admin.kafka.settings import ClientSettings, address_text, security_of
 from aquifer_admin.metadata_topic.apache_kafka import (
     broker_node_addresses,
     export_segments,
@@ -17,11 +20,17 @@ from aquifer_admin.metadata_topic.apache_kafka import (
 from aquifer_admin.metadata_topic.moving import Action, Move, PartitionKey
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.errors import UsageError
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.terminal.bounds import MAX_REPLICAS
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import with_audit
+from aquifer_admin.terminal.kafka_options import (
+    ConfigOption,
+    PropertyOption,
+    RequiredBootstrapOption,
+)
 from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 
 if TYPE_CHECKING:
@@ -42,20 +51,6 @@ _UNSAFE = (
     Column(key="error", header="ERROR", wraps=True, bad=bool),
 )
 
-BootstrapOption = Annotated[
-    str,
-    typer.Option(
-        "--bootstrap-server", metavar="HOST:PORT[,...]", help="Brokers of the Kafka cluster."
-    ),
-]
-PropertyOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--property",
-        metavar="KEY=VALUE",
-        help="librdkafka property, for TLS and SASL; repeatable.",
-    ),
-]
 TopicOption = Annotated[
     str | None, typer.Option("--topic", help="Only segments of topics with this name.")
 ]
@@ -72,8 +67,9 @@ def add_to(app: typer.Typer) -> None:
 
 async def import_topic(
     session: Session,
-    bootstrap_server: BootstrapOption,
+    bootstrap_server: RequiredBootstrapOption = None,
     *,
+    command_config: ConfigOption = None,
     kafka_property: PropertyOption = None,
     topic: TopicOption = None,
     write: ApplyOption = False,
@@ -88,7 +84,7 @@ async def import_topic(
     Exits with 1 if a segment is refused; the others are still imported.
     """
     metadata = session.metadata
-    kafka = _topic(session, bootstrap_server, kafka_property)
+    kafka = _topic(session, bootstrap_server, command_config, kafka_property)
     if nodes := await _node_cluster(metadata, kafka, topic, {}):
         report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
         return with_audit(report, await audit_database(metadata, "") if write else [])
@@ -100,8 +96,9 @@ async def import_topic(
 
 async def export_topic(
     session: Session,
-    bootstrap_server: BootstrapOption,
+    bootstrap_server: RequiredBootstrapOption = None,
     *,
+    command_config: ConfigOption = None,
     kafka_property: PropertyOption = None,
     topic: TopicOption = None,
     replication_factor: Annotated[
@@ -128,7 +125,7 @@ async def export_topic(
     a tiered topic lacks remote.log.copy.disable=true or a tiered offset has no segment.
     """
     metadata = session.metadata
-    kafka = _topic(session, bootstrap_server, kafka_property)
+    kafka = _topic(session, bootstrap_server, command_config, kafka_property)
     settings = {
         "name": metadata_topic,
         "num.partitions": partitions,
@@ -172,19 +169,21 @@ def _export_report(
     )
 
 
-def _topic(session: Session, bootstrap: str, properties: Sequence[str] | None) -> MetadataTopic:
-    given = _properties(properties) | {"bootstrap.servers": bootstrap}
+def _topic(
+    session: Session, bootstrap: str | None, file: Path | None, properties: Sequence[str] | None
+) -> MetadataTopic:
+    settings = ClientSettings.read(bootstrap and _with_ports(bootstrap), file, properties)
+    if not settings.bootstrap:
+        raise UsageError("give --bootstrap-server, or bootstrap.servers in --command-config")
+    servers = {"bootstrap.servers": ",".join(map(address_text, settings.bootstrap))}
+    given = {**settings.tuning, **settings.security, **servers}
     return MetadataTopic(given, session.options.timeout_s)
 
 
-def _properties(properties: Sequence[str] | None) -> dict[str, str]:
-    given = {}
-    for each in properties or ():
-        key, separator, value = each.partition("=")
-        if not separator:
-            raise typer.BadParameter(f"expected KEY=VALUE, got {each!r}", param_hint="--property")
-        given[key] = value
-    return given
+def _with_ports(bootstrap: str) -> str:
+    """These commands also take librdkafka's list, in which the port is optional."""
+    hosts = bootstrap.replace(",", " ").split()
+    return ",".join(each if re.search(r":\d+$", each) else f"{each}:9092" for each in hosts)
 
 
 async def _node_cluster(
@@ -198,7 +197,7 @@ async def _node_cluster(
     # Imported on use: kio and aiokafka would slow down the start of every command.
     from aquifer_admin.metadata_topic.node_cluster import ClusterMove  # noqa: PLC0415
 
-    client = {**kafka.properties, "bootstrap.servers": ",".join(addresses)}
+    client = {**security_of(kafka.properties), "bootstrap.servers": ",".join(addresses)}
     return ClusterMove(metadata, client, settings)
 
 

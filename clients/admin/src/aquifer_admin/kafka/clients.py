@@ -30,7 +30,8 @@ def create_client(
     Raises:
         InvalidConfigurationError: `tuning` is invalid, or sets what the command depends on.
     """
-    if taken := tuning.keys() & {*required, *_OWN}:
+    agreed = {key for key, value in tuning.items() if required.get(key) == value.lower()}
+    if taken := tuning.keys() & ({*required, *_OWN} - agreed):
         raise InvalidConfigurationError(
             f"the command sets the client property {min(taken)} itself; remove it"
         )

@@ -56,7 +56,7 @@ _KINDS: Final[Mapping[int, _Kind]] = {
     KafkaError._INVALID_ARG: (
         InvalidConfigurationError,
         None,
-        "--property and --command-config take librdkafka's properties",
+        "correct or remove it in --command-config or --property; Java classes cannot be used",
     ),
 }
 

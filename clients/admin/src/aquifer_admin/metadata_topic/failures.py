@@ -21,10 +21,14 @@ _Kind = tuple[type[AquiferError], ErrorReason | None, str]
 _NOBODY: Final[_Kind] = (
     UnavailableError,
     ErrorReason.PEER_UNAVAILABLE,
-    "start it, or check --bootstrap-server and the connection settings in --property",
+    "start it, or check --bootstrap-server and the connection settings in --command-config or --property",
 )
 _FORBIDDEN: Final[_Kind] = (PermissionDeniedError, None, "grant this user the permission")
-_STRANGER: Final[_Kind] = (UnauthenticatedError, None, "pass credentials with --property")
+_STRANGER: Final[_Kind] = (
+    UnauthenticatedError,
+    None,
+    "pass credentials with --command-config or --property",
+)
 _LATE: Final[_Kind] = (
     DeadlineExceededError,
     None,
@@ -42,7 +46,7 @@ _KINDS: Final[Mapping[int, _Kind]] = {
     KafkaError._INVALID_ARG: (
         InvalidConfigurationError,
         None,
-        "pass valid librdkafka properties with --property",
+        "pass valid librdkafka properties with --property, or correct --command-config",
     ),
     KafkaError.INVALID_REPLICATION_FACTOR: (
         InvalidRequestError,

@@ -35,7 +35,7 @@ class ClusterMove:
     def __init__(
         self, metadata: Metadata, client: Mapping[str, str], topic: Mapping[str, object]
     ) -> None:
-        """`client` has librdkafka properties, and `topic` the topic-based manager's `topic.*` settings; None is the default."""
+        """`client` has `bootstrap.servers` and security properties, and `topic` the topic-based manager's `topic.*` settings; None is the default."""
         self._metadata = metadata
         self._config = TopicManagerConfig.parse(
             {

@@ -13,7 +13,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 
 from aquifer_admin.kafka.cluster import KafkaCluster
-from aquifer_admin.kafka.settings import ClientSettings, Security
+from aquifer_admin.kafka.settings import Security, parse_addresses, security_of
 from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
 
 Offsets: TypeAlias = Mapping[PartitionKey, int | None]
@@ -77,15 +77,15 @@ async def read_local_starts(
     # Imported on use: kio and aiokafka would slow down the start of every command.
     from aquifer_admin.kafka.wire import Connections  # noqa: PLC0415
 
-    given = {"security.protocol": "PLAINTEXT", **properties}
     try:
-        settings = ClientSettings.read(properties=["=".join(each) for each in given.items()])
-        connections = Connections(Security(settings.security, None), timeout_s)
+        security = Security({"security.protocol": "PLAINTEXT", **security_of(properties)}, None)
     except InvalidConfigurationError:
         return None
+    seeds = parse_addresses(properties["bootstrap.servers"])
+    connections = Connections(security, timeout_s)
     names = {(each[0], each[2]): each for each in partitions}
     try:
-        cluster = KafkaCluster(connections, settings.bootstrap, timeout_s, "repeat the command")
+        cluster = KafkaCluster(connections, seeds, timeout_s, "repeat the command")
         found = await cluster.offsets(names, _EARLIEST_LOCAL)
     finally:
         await connections.close()

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from aquifer_client.kafka_security import librdkafka_security
 from aquifer_client.topic_metadata.records import Record, Segment, Update
 from aquifer_core.errors import (
     CorruptRecordError,
@@ -28,6 +29,8 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec, ResourceType
 from confluent_kafka.cimpl import NewTopic
 
+from aquifer_admin.kafka.java_tuning import NOT_IDEMPOTENT
+from aquifer_admin.kafka.settings import security_of
 from aquifer_admin.metadata_topic.failures import told
 from aquifer_admin.metadata_topic.moving import PartitionKey
 from aquifer_admin.output.progress import Advance
@@ -50,13 +53,15 @@ class MetadataTopic:
     """Blocking client, to be run in a thread. Every method translates cluster errors.
 
     Args:
-        properties: librdkafka properties, including `bootstrap.servers`.
+        properties: `bootstrap.servers`, and the security and tuning of `ClientSettings`. The default protocol is PLAINTEXT.
         timeout_s: timeout of each request, and the longest time without progress.
     """
 
     def __init__(self, properties: Mapping[str, str], timeout_s: float) -> None:
         self.properties = properties
-        self._config: dict[str, Any] = {**properties, "log_level": 0}
+        security = security_of(properties)
+        tuning = {key: value for key, value in properties.items() if key not in security}
+        self._config: dict[str, Any] = {**tuning, **librdkafka_security(security), "log_level": 0}
         self.timeout_s = timeout_s
 
     def describe_cluster(self) -> tuple[str, list[str]]:
@@ -91,10 +96,11 @@ class MetadataTopic:
     def write(self, records: Iterable[Segment | Update], advance: Advance) -> None:
         """Append records, in their order within each user partition, and wait until all are acknowledged."""
         failures: list[KafkaError] = []
+        durable = dict(each for each in self._config.items() if each not in NOT_IDEMPOTENT)
         with self._failures():
             producer = Producer(
                 {
-                    **self._config,
+                    **durable,
                     "enable.idempotence": True,
                     "on_delivery": lambda error, _: failures.append(error) if error else None,
                 }

@@ -19,13 +19,24 @@ BootstrapOption = Annotated[
         rich_help_panel=_PANEL,
     ),
 ]
+RequiredBootstrapOption = Annotated[
+    str | None,
+    typer.Option(
+        "--bootstrap",
+        "--bootstrap-server",
+        envvar="AQUIFER_ADMIN_BOOTSTRAP",
+        metavar="HOST:PORT[,...]",
+        help="Brokers of the Kafka cluster. Required, unless --command-config names them.",
+        rich_help_panel=_PANEL,
+    ),
+]
 ConfigOption = Annotated[
     Path | None,
     typer.Option(
         "--command-config",
         envvar="AQUIFER_ADMIN_COMMAND_CONFIG",
         metavar="FILE",
-        help="Client properties, such as the SASL login.",
+        help="The client properties of Kafka's tools, such as the login and trust store.",
         rich_help_panel=_PANEL,
     ),
 ]

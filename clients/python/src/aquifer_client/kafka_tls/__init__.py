@@ -1,0 +1,1 @@
+"""Kafka's `ssl.` client properties, for Python's `ssl` module and for librdkafka."""

@@ -1,0 +1,128 @@
+"""Converts JKS stores, PKCS12 stores and the PEM text of a property into PEM that OpenSSL reads.
+
+Keys are returned encrypted with `seal`. All functions raise `InvalidConfigurationError`.
+"""
+
+import re
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
+
+from aquifer_client.kafka_tls import jks
+from aquifer_client.kafka_tls.properties import invalid
+
+_TRUSTSTORE: Final = "ssl.truststore.location"
+_KEYSTORE: Final = "ssl.keystore.location"
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z ]+)-----(.*?)-----END \1-----", re.DOTALL)
+
+
+def trusted_in_store(data: bytes, password: str) -> str:
+    """The certificates of a trust store."""
+    with _opening("truststore"):
+        if data.startswith(jks.MAGIC):
+            entries = jks.read_entries(data, password)
+            found = [x509.load_der_x509_certificate(c) for each in entries for c in each.chain[:1]]
+        else:
+            _, own, others = pkcs12.load_key_and_certificates(data, password.encode() or None)
+            found = [own, *others] if own else others
+    if not found:
+        raise invalid(_TRUSTSTORE, "has no certificate; add the CA with keytool -importcert")
+    return _joined(found)
+
+
+def identity_in_store(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
+    """The certificate chain and the key of a key store."""
+    if data.startswith(jks.MAGIC):
+        return _identity_in_jks(data, password, key_password or password, seal)
+    with _opening("keystore"):
+        key, own, others = pkcs12.load_key_and_certificates(data, password.encode() or None)
+    if key is None or own is None:
+        raise invalid(_KEYSTORE, f"has no key with a certificate; is it meant for {_TRUSTSTORE}?")
+    # The other certificates are in any order, and may be unrelated.
+    chain, by_subject = [own], {each.subject: each for each in others if each != own}
+    while issuer := by_subject.pop(chain[-1].issuer, None):
+        chain.append(issuer)
+    return _joined(chain), _sealed(key, seal)
+
+
+def certificates_in_text(name: str, text: str) -> str:
+    """The certificates in the value of the property `name`."""
+    with _refusing(
+        name, "has no valid certificate; give PEM text, and end continued lines with \\"
+    ):
+        return _joined(x509.load_pem_x509_certificates(_refolded(text)))
+
+
+def key_in_text(name: str, text: str, password: str, seal: str) -> str:
+    """The private key in the value of the property `name`."""
+    is_encrypted = "ENCRYPTED" in text
+    problem = (
+        "cannot be decrypted; check ssl.key.password"
+        if is_encrypted
+        else "has no valid key; give PEM text, and end continued lines with \\"
+    )
+    with _refusing(name, problem):
+        secret = password.encode() if is_encrypted else None
+        return _sealed(serialization.load_pem_private_key(_refolded(text), secret), seal)
+
+
+def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
+    with _opening("keystore"):
+        keys = [
+            (each.protected_key, list(map(x509.load_der_x509_certificate, each.chain)))
+            for each in jks.read_entries(data, password)
+            if each.protected_key
+        ]
+    if not keys:
+        raise invalid(_KEYSTORE, f"has no key; is it meant for {_TRUSTSTORE}?")
+    if keys[1:]:
+        raise invalid(
+            _KEYSTORE,
+            "has several keys; copy one with"
+            " `keytool -importkeystore -srckeystore FILE -srcalias ALIAS -destkeystore client.p12`",
+        )
+    protected, chain = keys[0]
+    with _refusing(_KEYSTORE, "has a key that cannot be decrypted; check ssl.key.password"):
+        key = serialization.load_der_private_key(jks.recover_key(protected, key_password), None)
+    return _joined(chain), _sealed(key, seal)
+
+
+def _refolded(text: str) -> bytes:
+    """Java joins continued lines, and its own parser needs no line breaks."""
+    blocks = []
+    for label, body in _BLOCK.findall(text):
+        # Only the headers of a traditional encrypted key have a colon, and they need their lines.
+        lines = [body.strip()] if ":" in body else re.findall(".{1,64}", "".join(body.split()))
+        blocks += [f"-----BEGIN {label}-----", *lines, f"-----END {label}-----"]
+    return "\n".join(blocks).encode()
+
+
+def _joined(certificates: list[x509.Certificate]) -> str:
+    return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
+
+
+def _sealed(key: PrivateKeyTypes, seal: str) -> str:
+    encryption = serialization.BestAvailableEncryption(seal.encode())
+    return key.private_bytes(Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption).decode()
+
+
+def _opening(store: str) -> AbstractContextManager[None]:
+    return _refusing(
+        f"ssl.{store}.location",
+        f"cannot be opened; check ssl.{store}.password, and that the file is JKS, PKCS12 or PEM",
+    )
+
+
+@contextmanager
+def _refusing(name: str, problem: str) -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+        # The library's text may quote bytes of a key.
+        raise invalid(name, problem) from None

@@ -1,0 +1,100 @@
+"""The TLS versions and cipher suites that a client offers, and whether it checks the broker's name."""
+
+import re
+import ssl
+from dataclasses import dataclass
+from typing import Final, Self
+
+from aquifer_core.text.redaction import quotable
+
+from aquifer_client.kafka_tls.properties import invalid, take_choice, take_list
+
+_ENABLED: Final = "ssl.enabled.protocols"
+_SUITES: Final = "ssl.cipher.suites"
+_IDENTIFICATION: Final = "ssl.endpoint.identification.algorithm"
+_VERSIONS: Final = {"TLSV1.2": ssl.TLSVersion.TLSv1_2, "TLSV1.3": ssl.TLSVersion.TLSv1_3}
+_OLD_VERSIONS: Final = ("TLSV1.1", "TLSV1", "SSLV3", "SSLV2HELLO")
+_WEAKEST_1_3: Final = "TLS_AES_128_GCM_SHA256"
+_SUITES_1_3: Final = {_WEAKEST_1_3, "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
+_OBSOLETE_SUITE: Final = re.compile("_3DES_|_RC4_|_ECDH_|_SCSV$")
+_UNUSABLE_SUITE: Final = "PSK-AES256-GCM-SHA384"
+"""Needs a pre-shared key. librdkafka has no minimum version, but as its only TLS 1.2 suite this leaves only TLS 1.3."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Handshake:
+    """`ciphers` is OpenSSL's list for TLS 1.2; empty for its default."""
+
+    versions: frozenset[ssl.TLSVersion]
+    ciphers: str
+    checks_name: bool
+
+    @classmethod
+    def take(cls, unused: dict[str, str]) -> Self:
+        """Removes its properties from `unused`."""
+        # In Java this only limits the newest version.
+        if unused.pop("ssl.protocol", "").strip().upper() not in ("", "TLS", "SSL", *_VERSIONS):
+            raise invalid("ssl.protocol", "must be TLSv1.2 or TLSv1.3")
+        names = {each.upper() for each in take_list(unused, _ENABLED)} or set(_VERSIONS)
+        versions = {version for name, version in _VERSIONS.items() if name in names}
+        if not versions or names - {*_VERSIONS, *_OLD_VERSIONS}:
+            raise invalid(_ENABLED, "must list TLSv1.2, TLSv1.3 or both")
+        suites = take_list(unused, _SUITES)
+        ciphers = ":".join(suites)
+        if ciphers.startswith(("TLS_", "SSL_")) and ":" not in "".join(suites):
+            ciphers = _openssl_ciphers(suites)
+            versions &= _versions_with(suites, ciphers)
+        if not versions:
+            raise invalid(_SUITES, f"has no usable suite for {_ENABLED}; add one")
+        identification = take_choice(unused, _IDENTIFICATION, "HTTPS", "NONE", "")
+        return cls(
+            versions=frozenset(versions), ciphers=ciphers, checks_name=identification == "HTTPS"
+        )
+
+    def apply_to(self, context: ssl.SSLContext) -> None:
+        """Makes the context offer only this."""
+        context.check_hostname = self.checks_name
+        context.minimum_version = max(context.minimum_version, min(self.versions))
+        if ssl.TLSVersion.TLSv1_3 not in self.versions:
+            context.maximum_version = ssl.TLSVersion.TLSv1_2
+        if self.ciphers:
+            try:
+                context.set_ciphers(self.ciphers)
+            except ssl.SSLError:
+                raise invalid(_SUITES, "has no known suite; check the names") from None
+
+    def librdkafka(self) -> dict[str, str]:
+        """The same under librdkafka's names, except that it cannot turn TLS 1.3 off."""
+        ciphers = self.ciphers if ssl.TLSVersion.TLSv1_2 in self.versions else _UNUSABLE_SUITE
+        found = {_IDENTIFICATION: "https" if self.checks_name else "none"}
+        return found | {_SUITES: ciphers} if ciphers else found
+
+
+def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
+    versions = {ssl.TLSVersion.TLSv1_2} if ciphers else set()
+    if _SUITES_1_3.isdisjoint(suites):
+        return versions
+    if _WEAKEST_1_3 not in suites:
+        raise invalid(
+            _SUITES,
+            f"excludes {_WEAKEST_1_3}, which this client always offers with TLS 1.3;"
+            " add it here, and exclude it on the broker's listener",
+        )
+    return versions | {ssl.TLSVersion.TLSv1_3}
+
+
+def _openssl_ciphers(suites: list[str]) -> str:
+    """The TLS 1.2 suites among Java's names, under OpenSSL's."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_ciphers("ALL:!aNULL")
+    known = {each["name"] for each in context.get_ciphers()}
+    found = []
+    for suite in suites:
+        if suite in _SUITES_1_3 or _OBSOLETE_SUITE.search(suite):
+            continue
+        name = re.sub("^(TLS|SSL)_(RSA_)?|WITH_|CBC_|(?<=POLY1305)_SHA256", "", suite)
+        name = name.replace("AES_", "AES").replace("_", "-")
+        if name not in known:
+            raise invalid(_SUITES, f"has the unknown suite {quotable(suite)}; correct or remove it")
+        found.append(name)
+    return ":".join(found)

@@ -1,0 +1,183 @@
+"""Finds the trusted certificates and the client's own key. A file's content decides its format.
+
+PEM files are left to OpenSSL. `conversion` is imported on use, because `cryptography` would slow down every start.
+"""
+
+import os
+import secrets
+import shlex
+import ssl
+import tempfile
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, Self
+
+from aquifer_core.text.redaction import quotable
+
+from aquifer_client.kafka_tls.properties import invalid
+
+TRUSTSTORE: Final = "ssl.truststore.location"
+CERTIFICATES: Final = "ssl.truststore.certificates"
+KEYSTORE: Final = "ssl.keystore.location"
+CHAIN: Final = "ssl.keystore.certificate.chain"
+KEY: Final = "ssl.keystore.key"
+KEY_FILE: Final = "ssl.key.location"
+
+_JCEKS_MAGIC: Final = bytes.fromhex("cececece")
+_MAX_STORE_BYTES: Final = 16 << 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trust:
+    """A PEM file or folder, or PEM text. With neither, the system's authorities are trusted."""
+
+    location: str = ""
+    pem: str = ""
+
+    @classmethod
+    def take(cls, unused: dict[str, str]) -> Self:
+        """Removes its properties from `unused`."""
+        location, text = unused.pop(TRUSTSTORE, ""), unused.pop(CERTIFICATES, "")
+        password = unused.pop("ssl.truststore.password", "")
+        if location and text:
+            raise invalid(CERTIFICATES, f"cannot be used with {TRUSTSTORE}; remove one")
+        # librdkafka also takes a folder, and this word for the system's authorities.
+        location = "" if location == "probe" else location
+        store = _binary_store(unused, "truststore", location)
+        if store is None and not text:
+            return cls(location=location)
+        from aquifer_client.kafka_tls import conversion  # noqa: PLC0415
+
+        if store is None:
+            return cls(pem=conversion.certificates_in_text(CERTIFICATES, text))
+        return cls(pem=conversion.trusted_in_store(store, password))
+
+    def new_context(self) -> ssl.SSLContext:
+        """A client's context that trusts these."""
+        try:
+            if self.location and Path(self.location).is_dir():
+                return ssl.create_default_context(capath=self.location)
+            return ssl.create_default_context(cafile=self.location or None, cadata=self.pem or None)
+        except OSError as error:
+            raise invalid(
+                TRUSTSTORE, f"cannot be loaded ({error}); set it to a file of CA certificates"
+            ) from error
+
+    def librdkafka(self) -> dict[str, str]:
+        """The same under librdkafka's names."""
+        return _given({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Identity:
+    """The client's certificate chain and key, as PEM files or as PEM text; all empty if it has none.
+
+    Attributes:
+        password: of the key. A key in `key_pem` is encrypted with one that exists only in memory.
+    """
+
+    chain_file: str = ""
+    key_file: str = ""
+    chain_pem: str = ""
+    key_pem: str = field(default="", repr=False)
+    password: str = field(default="", repr=False)
+
+    @classmethod
+    def take(cls, unused: dict[str, str]) -> Self:
+        """Removes its properties from `unused`."""
+        location, key_file, chain, key, store_password, password = (
+            unused.pop(each, "")
+            for each in (
+                KEYSTORE,
+                KEY_FILE,
+                CHAIN,
+                KEY,
+                "ssl.keystore.password",
+                "ssl.key.password",
+            )
+        )
+        store = _binary_store(unused, "keystore", location)
+        if location and chain:
+            raise invalid(CHAIN, f"cannot be used with {KEYSTORE}; remove one")
+        if (key or key_file) and not (location or chain):
+            raise invalid(
+                KEY if key else KEY_FILE, f"needs a certificate; set {CHAIN} or {KEYSTORE}"
+            )
+        if chain and not (key or key_file):
+            raise invalid(CHAIN, f"needs a key; set {KEY}")
+        if store is None and not (chain or key):
+            return cls(chain_file=location, key_file=key_file or location, password=password)
+        from aquifer_client.kafka_tls import conversion  # noqa: PLC0415
+
+        seal = secrets.token_urlsafe()
+        if store is not None:
+            chain, key = conversion.identity_in_store(store, store_password, password, seal)
+        else:
+            chain = conversion.certificates_in_text(
+                CHAIN if chain else KEYSTORE, chain or _read(KEYSTORE, location).decode("latin-1")
+            )
+            text = key or _read(KEY_FILE, key_file).decode("latin-1")
+            key = conversion.key_in_text(KEY if key else KEY_FILE, text, password, seal)
+        return cls(chain_pem=chain, key_pem=key, password=seal)
+
+    def load_into(self, context: ssl.SSLContext) -> None:
+        """Makes the context present it."""
+        try:
+            if self.chain_file:
+                context.load_cert_chain(self.chain_file, self.key_file, self.password)
+            elif self.chain_pem:
+                # The `ssl` module reads keys only from files. Only its owner can read this one.
+                with tempfile.NamedTemporaryFile("w", encoding="ascii") as file:
+                    file.write(self.chain_pem + self.key_pem)
+                    file.flush()
+                    context.load_cert_chain(file.name, password=self.password)
+        except OSError as error:
+            raise invalid(
+                KEYSTORE if self.chain_file else f"{KEYSTORE} or {KEY}",
+                f"cannot be loaded ({error}); check ssl.key.password, and that the key belongs to the first certificate",
+            ) from error
+
+    def librdkafka(self) -> dict[str, str]:
+        """The same under librdkafka's names."""
+        return _given(
+            {
+                "ssl.certificate.location": self.chain_file,
+                "ssl.key.location": self.key_file,
+                "ssl.certificate.pem": self.chain_pem,
+                "ssl.key.pem": self.key_pem,
+                "ssl.key.password": self.password,
+            }
+        )
+
+
+def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | None:
+    """The content of the file; None if it is PEM, or there is none."""
+    name = f"ssl.{store}.location"
+    kind = unused.pop(f"ssl.{store}.type", "").strip().upper()
+    if kind not in ("", "JKS", "PKCS12", "PEM", "JCEKS"):
+        raise invalid(f"ssl.{store}.type", "must be JKS, PKCS12 or PEM")
+    if not location or (store == "truststore" and os.path.isdir(location)):
+        return None
+    data = _read(name, location)
+    if data.startswith(_JCEKS_MAGIC):
+        raise invalid(
+            name,
+            f"is a JCEKS store; convert it with `keytool -importkeystore -srckeystore {shlex.quote(location)}"
+            f" -srcstoretype JCEKS -destkeystore {store}.p12 -deststoretype PKCS12`",
+        )
+    return None if b"-----BEGIN " in data else data
+
+
+def _read(name: str, location: str) -> bytes:
+    try:
+        with Path(location).open("rb") as file:
+            return file.read(_MAX_STORE_BYTES)
+    except (OSError, ValueError) as error:
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise invalid(
+            name, f"cannot be loaded ({quotable(location)}: {cause}); set it to a readable file"
+        ) from None
+
+
+def _given(properties: dict[str, str]) -> dict[str, str]:
+    return {key: value for key, value in properties.items() if value}
