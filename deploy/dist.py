@@ -28,7 +28,7 @@ def main(folder: Path) -> None:
         files.mkdir()
         try:
             _build(files)
-        except (KafkaUnavailableError, subprocess.SubprocessError) as error:
+        except (KafkaUnavailableError, subprocess.TimeoutExpired) as error:
             sys.exit(f"No release was built: {error}")
         sums = "".join(
             f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n"
@@ -46,7 +46,11 @@ def _build(files: Path) -> None:
         (sys.executable, "-m", "hatchling", "build", "--target=wheel", f"--directory={files}"),
         ("helm", "package", "deploy/helm", f"--destination={files}"),
     ):
-        subprocess.run(argv, cwd=CHECKOUT, stdout=subprocess.DEVNULL, timeout=_BUILD_S, check=True)
+        ended = subprocess.run(
+            argv, cwd=CHECKOUT, capture_output=True, text=True, timeout=_BUILD_S, check=False
+        )
+        if ended.returncode != 0:
+            sys.exit(f"No release was built: `{' '.join(argv)}` failed:\n{ended.stderr.strip()}")
 
 
 if __name__ == "__main__":
