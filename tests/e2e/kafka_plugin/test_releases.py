@@ -1,11 +1,14 @@
-"""The same jar in older releases of Apache Kafka, whose storage API has fewer methods."""
+"""The same jar in older releases of Apache Kafka, whose storage API has fewer methods.
+
+test_tutorial.py runs the oldest and the newest release.
+"""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 from aquifer_standalone.kafka.cluster import KafkaCluster
-from aquifer_standalone.kafka.installation import NEWEST, VERSIONS, KafkaUnavailableError, install
+from aquifer_standalone.kafka.installation import VERSIONS, KafkaUnavailableError, install
 from fixtures.apache_kafka.cluster import (
     KAFKA_GROUP,
     GuestCluster,
@@ -22,7 +25,7 @@ from kio.schema.errors import ErrorCode
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("version", [each for each in VERSIONS if each != NEWEST])
+@pytest.mark.parametrize("version", VERSIONS[1:-1])
 def test_an_older_release_tiers_and_reads_back(
     kafka_suite: KafkaSuite, kafka_plugin: Path, tmp_path: Path, version: str
 ) -> None:
