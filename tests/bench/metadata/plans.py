@@ -125,14 +125,16 @@ def _changes(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
         "reason": "",
     }
     origin = plain.origin_values(_EPOCH, "", 0)
-    yield "Adding a segment", plain.ADD.text, plain.add_values(segment) | origin
+    added = plain.statement_values([plain.add_values(segment) | origin])
+    yield "Adding a segment", plain.WRITE.text, added
     finish = RemoteLogSegmentMetadataUpdate(
         segment_id=segment.segment_id,
         event_timestamp_ms=0,
         state=RemoteLogSegmentState.COPY_SEGMENT_FINISHED,
         broker_id=1,
     )
-    yield "Finishing a segment", plain.FINISH.text, plain.finish_values(finish) | origin
+    finished = plain.statement_values([plain.finish_values(finish) | origin])
+    yield "Finishing a segment", plain.WRITE.text, finished
     yield "Locking the partition's row", _driver_text(writes.TAKE_PARTITION), values
     yield "Adding a segment, with the row locked", _driver_text(writes.ADD), values
     yield "Moving a segment to another state", _driver_text(writes.UPDATE), values

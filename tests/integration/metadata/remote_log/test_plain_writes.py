@@ -1,4 +1,4 @@
-"""An uncontended write is one statement; an overtaken one is validated against the new state."""
+"""Uncontended writes share one statement; an overtaken one is validated against the new state."""
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
@@ -7,6 +7,7 @@ from typing import Any
 import builders
 import pytest
 from aquifer_core.errors import (
+    InvalidRequestError,
     InvalidStateTransitionError,
     RemoteStorageUnavailableError,
     StaleLeaderEpochError,
@@ -19,6 +20,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
 from contract.remote_log_metadata.steps import FINISHED, found, update
+from fixtures.metadata.table_reads import execute, table_reads
 from fixtures.polling import eventually
 from sqlalchemy import TextClause, event, text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -35,9 +37,16 @@ INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms
 SELECT topic_id, partition, version, 0, :segment_id, 2, 3, '', '' FROM remote_log_partition
 WHERE topic_id = :topic_id AND partition = :partition
 """)
+# A statement takes its snapshot, and then waits here for `_HOLD`, before it locks a partition.
+_GATE = (
+    """CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM pg_advisory_xact_lock_shared(1) WHERE strpos(current_query(), 'taken AS') > 0; RETURN NULL; END $$""",
+    "CREATE TRIGGER gate BEFORE UPDATE ON remote_log_partition EXECUTE FUNCTION gate()",
+)
+_HOLD = text("SELECT pg_advisory_xact_lock(1)")
 _WAITING = text("""
 SELECT pid FROM pg_stat_activity
-WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '%taken AS%'
+WHERE datname = current_database() AND wait_event = 'advisory'
 """)
 _ROWS = {
     "segment": """SELECT start_offset, end_offset, broker_id, max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state,
@@ -58,6 +67,7 @@ async def metadata_database(metadata_dsn: str) -> AsyncIterator[Database]:
         dsn=metadata_dsn, pool_size=4, lock_timeout_ms=120_000, statement_timeout_ms=120_000
     )
     async with Database(options) as database:
+        await execute(database, *_GATE)
         yield database
 
 
@@ -110,7 +120,7 @@ async def rows(database: Database, partition: TopicIdPartition) -> dict[str, lis
 
 
 async def waiting(database: Database) -> int | None:
-    """The server process that waits for a partition's row with one of the statements."""
+    """The server process that waits at the gate."""
     pid = await database.read(lambda connection: connection.scalar(_WAITING))
     return None if pid is None else int(pid)
 
@@ -126,6 +136,7 @@ async def outcome_when_overtaken(
     of_partition = partition_key(partition).values
 
     async def change(connection: AsyncConnection) -> "asyncio.Task[Exception | None]":
+        await connection.execute(_HOLD)
         for statement in changes:
             await connection.execute(statement, of_partition | values)
         task = asyncio.create_task(_outcome(writing))
@@ -217,7 +228,7 @@ async def test_a_write_whose_response_is_lost_is_left_to_its_caller(
     add = rlmm.add_remote_log_segment_metadata(segment, leader_epoch=2)
 
     async def cut_while_it_waits(connection: AsyncConnection) -> Any:
-        await connection.execute(_OVERTAKE, partition_key(partition).values)
+        await connection.execute(_HOLD)
         task = asyncio.create_task(_outcome(add))
         pid = await eventually(lambda: waiting(metadata_database))
         await connection.execute(text("SELECT pg_terminate_backend(:pid)"), {"pid": pid})
@@ -229,3 +240,100 @@ async def test_a_write_whose_response_is_lost_is_left_to_its_caller(
     await rlmm.add_remote_log_segment_metadata(segment, leader_epoch=2)
     await rlmm.add_remote_log_segment_metadata(segment, leader_epoch=2)
     assert len((await rows(metadata_database, partition))["segment_event"]) == 1
+
+
+async def test_concurrent_writes_share_a_commit_and_leave_the_same_rows(
+    rlmm: PostgresRemoteLogMetadataManager, metadata_database: Database
+) -> None:
+    alone, early, late = [await led(rlmm) for _ in range(3)]
+    for write in started_and_finished(rlmm, copy_of(alone)):
+        await write
+    first, second = (started_and_finished(rlmm, copy_of(each)) for each in (early, late))
+    await first[0]
+    await asyncio.gather(first[1], second[0])
+    await second[1]
+    commits = text("SELECT count(DISTINCT xmin::text) FROM remote_log_segment_event")
+    assert await metadata_database.read(lambda connection: connection.scalar(commits)) == 5
+    for each in (early, late):
+        assert await rows(metadata_database, each) == await rows(metadata_database, alone)
+
+
+async def test_writes_that_share_a_statement_have_their_own_outcomes(
+    rlmm: PostgresRemoteLogMetadataManager,
+) -> None:
+    good, stale, unstorable = segments = [copy_of(await led(rlmm)) for _ in range(3)]
+    for each in segments:
+        await rlmm.add_remote_log_segment_metadata(each, leader_epoch=2)
+    finish = rlmm.update_remote_log_segment_metadata
+    outcomes = await asyncio.gather(
+        _outcome(finish(update(stale, FINISHED), leader_epoch=1)),
+        _outcome(finish(update(unstorable, FINISHED, reason="\0"), leader_epoch=2)),
+        _outcome(finish(update(good, FINISHED, reason="é'\"\\"), leader_epoch=2)),
+    )
+    assert list(map(type, outcomes)) == [StaleLeaderEpochError, InvalidRequestError, type(None)]
+    visible = [await found(rlmm, each.topic_id_partition, 2, 39) for each in segments]
+    assert visible == [good.segment_id, None, None]
+    assert (await rlmm.segment_history(good.segment_id))[-1].reason == "é'\"\\"
+
+
+async def test_a_locked_partition_does_not_delay_the_others(
+    rlmm: PostgresRemoteLogMetadataManager, metadata_database: Database
+) -> None:
+    locked, free = await led(rlmm), await led(rlmm)
+
+    async def lock(connection: AsyncConnection) -> "asyncio.Task[None]":
+        await connection.execute(_OVERTAKE, partition_key(locked).values)
+        delayed, other = (
+            asyncio.create_task(rlmm.add_remote_log_segment_metadata(copy_of(each), leader_epoch=2))
+            for each in (locked, free)
+        )
+        await other
+        assert not delayed.done()
+        return delayed
+
+    await (await metadata_database.write(lock))
+    assert await rows(metadata_database, locked) == await rows(metadata_database, free)
+
+
+async def test_a_write_that_a_cancelled_request_applied_is_not_rejected(
+    rlmm: PostgresRemoteLogMetadataManager, metadata_database: Database
+) -> None:
+    segments = [copy_of(await led(rlmm)) for _ in range(2)]
+
+    async def cancel_the_first(connection: AsyncConnection) -> "asyncio.Task[Exception | None]":
+        await connection.execute(_HOLD)
+        first, second = (
+            asyncio.create_task(_outcome(rlmm.add_remote_log_segment_metadata(each)))
+            for each in segments
+        )
+        await eventually(lambda: waiting(metadata_database))
+        first.cancel()
+        await asyncio.wait([first])
+        return second
+
+    # Whichever statement comes first applies it: the abandoned one or the repeat.
+    outcome = await (await metadata_database.write(cancel_the_first))
+    assert outcome is None or isinstance(outcome, RemoteStorageUnavailableError)
+    await rlmm.add_remote_log_segment_metadata(segments[1])
+    assert len(await rlmm.segment_history(segments[1].segment_id)) == 1
+
+
+@pytest.mark.parametrize("is_analyzed", [False, True])
+async def test_a_write_reads_few_rows_among_many(metadata_dsn: str, is_analyzed: bool) -> None:
+    tables = [f"remote_log_{table}" for table in _ROWS]
+    async with Database(DatabaseOptions(dsn=metadata_dsn, pool_size=1)) as database:
+        rlmm = PostgresRemoteLogMetadataManager(
+            database, ChangeSignal(database), clock=SystemClock(), trace_id=lambda: ""
+        )
+        partitions = [builders.topic_id_partition() for _ in range(1000)]
+        await rlmm.on_partition_leadership_changes(dict.fromkeys(partitions, 0), [])
+        copies = [started_and_finished(rlmm, copy_of(each)) for each in partitions]
+        last = copies.pop()
+        for writes in zip(*copies, strict=True):
+            await asyncio.gather(*writes)
+        if is_analyzed:
+            await execute(database, "ANALYZE")
+        before = await table_reads(database, tables)
+        for write in last:
+            await write
+        assert (await table_reads(database, tables) - before).rows < 50

@@ -1,159 +1,206 @@
-"""Single-statement fast paths for starting and finishing a copy.
+"""The fast path for starting and finishing copies. Concurrent writes to different partitions share one statement and its commit.
 
-A statement applies only in the simple case: the partition exists and accepts segments, the leader is current,
+A write applies only in the simple case: the partition exists and accepts segments, the leader is current,
 and the segment is new (or started, and overlaps no segment that serves lookups). Otherwise it changes nothing
 and `writes` decides in a transaction, which keeps rejections, retries and overlaps in one module.
 
-A statement reads the snapshot from its start but may have waited for the partition's row lock. It proceeds
-only if the row version is unchanged; every segment change increments it, so the snapshot is still valid.
+A statement skips locked partitions, so they neither delay the others nor deadlock with it. It reads the snapshot
+from its start, and changes a partition only if the locked row still has that version; every segment change
+increments it, so the snapshot is still valid.
 """
 
-from collections.abc import Mapping
+import asyncio
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteStorageUnavailableError,
+)
 from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.segment import (
     MAX_CUSTOM_METADATA_BYTES,
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from psycopg.types.numeric import Int4, Int8
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
 
 _STARTED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
-_ADDED: Final = "copy started"
+_MOST_TOGETHER: Final = 64
 
-_TAKE: Final = """UPDATE remote_log_partition p
-  SET version = p.version + 1, highest_leader_epoch = greatest(p.highest_leader_epoch, %(leader_epoch)s::int)
-  FROM remote_log_partition seen
-  WHERE p.topic_id = %(topic_id)s AND p.partition = %(partition)s
-    AND seen.topic_id = %(topic_id)s AND seen.partition = %(partition)s AND seen.version = p.version
-    AND (%(leader_epoch)s::int IS NULL OR p.highest_leader_epoch <= %(leader_epoch)s::int)"""
-
-ADD: Final = DriverStatement(f"""
-WITH taken AS (
-  {_TAKE}
-    AND p.delete_state IS NULL
-    AND NOT EXISTS (SELECT FROM remote_log_segment_event v WHERE v.segment_id = %(segment_id)s)
-    AND NOT EXISTS (SELECT FROM remote_log_segment s WHERE s.segment_id = %(segment_id)s)
-  RETURNING p.version),
+# The planner expects one row to pass the comparison of versions, so it joins everything after it by index.
+# LIMIT and OFFSET keep each subquery a probe of an index.
+WRITE: Final = DriverStatement(f"""
+WITH locked AS MATERIALIZED (
+  SELECT q.*, p.version + 1 AS version, p.delete_state
+  FROM json_to_recordset(%(writes)s::json) AS q (number int, state smallint, segment_id uuid, topic_id uuid, partition int,
+    leader_epoch int, broker_id int, event_timestamp_ms bigint, custom_metadata bytea, reason text, trace_id text, now_ms bigint,
+    start_offset bigint, end_offset bigint, max_timestamp_ms bigint, segment_size_bytes bigint, txn_index_empty boolean,
+    epochs int[], epoch_starts bigint[], epoch_ends bigint[]),
+  LATERAL (SELECT version, delete_state, highest_leader_epoch FROM remote_log_partition
+    WHERE topic_id = q.topic_id AND partition = q.partition LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED) p
+  WHERE p.version = (SELECT version FROM remote_log_partition WHERE topic_id = q.topic_id AND partition = q.partition)
+    AND (q.leader_epoch IS NULL OR p.highest_leader_epoch <= q.leader_epoch)),
+finishing AS MATERIALIZED (
+  SELECT q.number, e.leader_epoch, e.end_offset, coalesce(e.start_offset <= (
+    SELECT o.end_offset FROM remote_log_segment_epoch o
+    WHERE o.topic_id = q.topic_id AND o.partition = q.partition AND o.leader_epoch = e.leader_epoch
+      AND o.start_offset <= e.end_offset AND o.referenced
+    ORDER BY o.start_offset DESC LIMIT 1), false) AS overlaps_another
+  FROM locked q,
+  LATERAL (SELECT * FROM remote_log_segment WHERE segment_id = q.segment_id LIMIT 1) s,
+  unnest(s.leader_epochs) AS own (epoch),
+  LATERAL (SELECT * FROM remote_log_segment_epoch
+    WHERE topic_id = q.topic_id AND partition = q.partition AND leader_epoch = own.epoch AND segment_id = q.segment_id LIMIT 1) e
+  WHERE q.state = {_FINISHED} AND s.state = {_STARTED} AND s.topic_id = q.topic_id AND s.partition = q.partition),
+taken AS (
+  UPDATE remote_log_partition p SET version = q.version, highest_leader_epoch = greatest(p.highest_leader_epoch, q.leader_epoch)
+  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition AND CASE q.state
+    WHEN {_STARTED} THEN q.delete_state IS NULL
+      AND NOT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = q.segment_id OFFSET 0)
+      AND NOT EXISTS (SELECT FROM remote_log_segment WHERE segment_id = q.segment_id OFFSET 0)
+    ELSE q.delete_state IS DISTINCT FROM {_FORGOTTEN}
+      AND (SELECT NOT bool_or(overlaps_another) FROM finishing WHERE number = q.number) END
+  RETURNING q.*),
 added AS (
   INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,
     max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
     custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms)
-  SELECT %(segment_id)s, %(topic_id)s, %(partition)s, %(start_offset)s, %(end_offset)s, %(broker_id)s,
-    %(max_timestamp_ms)s, %(event_timestamp_ms)s, %(segment_size_bytes)s, {_STARTED}, %(epochs)s::int[],
-    %(epoch_starts)s::bigint[], %(custom_metadata)s::bytea, %(txn_index_empty)s, %(leader_epoch)s::int, version, %(now_ms)s, %(now_ms)s
-  FROM taken),
-epochs AS (
+  SELECT segment_id, topic_id, partition, start_offset, end_offset, broker_id,
+    max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, epochs, epoch_starts,
+    custom_metadata, txn_index_empty, leader_epoch, version, now_ms, now_ms
+  FROM taken WHERE state = {_STARTED}),
+added_ranges AS (
   INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, start_offset, segment_id, end_offset,
     txn_index_empty, referenced)
-  SELECT %(topic_id)s, %(partition)s, r.leader_epoch, r.start_offset, %(segment_id)s, r.end_offset, %(txn_index_empty)s, false
-  FROM taken, unnest(%(epochs)s::int[], %(epoch_starts)s::bigint[], %(epoch_ends)s::bigint[])
-    AS r (leader_epoch, start_offset, end_offset))
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-  broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
-SELECT %(topic_id)s, %(partition)s, version, %(now_ms)s, %(segment_id)s, NULL, {_STARTED}, %(broker_id)s,
-  %(event_timestamp_ms)s, %(custom_metadata)s::bytea, %(leader_epoch)s::int, '{_ADDED}', %(trace_id)s::text
-FROM taken
-RETURNING version
-""")
-"""Adds a segment whose id is new to a partition that is known."""
-
-# Referenced ranges of the epoch that overlap the segment.
-_OVERLAPS_ANOTHER: Final = """SELECT FROM mine m CROSS JOIN LATERAL (
-      SELECT o.end_offset FROM remote_log_segment_epoch o
-      WHERE o.topic_id = %(topic_id)s AND o.partition = %(partition)s AND o.leader_epoch = m.leader_epoch
-        AND o.start_offset <= m.end_offset AND o.referenced
-      ORDER BY o.start_offset DESC LIMIT 1) o
-      WHERE o.end_offset >= m.start_offset"""
-
-FINISH: Final = DriverStatement(f"""
-WITH found AS MATERIALIZED (
-  SELECT leader_epochs FROM remote_log_segment
-  WHERE segment_id = %(segment_id)s AND topic_id = %(topic_id)s AND partition = %(partition)s AND state = {_STARTED}),
-mine AS MATERIALIZED (
-  SELECT e.leader_epoch, e.start_offset, e.end_offset FROM found, unnest(found.leader_epochs) AS own (epoch)
-  JOIN remote_log_segment_epoch e ON e.topic_id = %(topic_id)s AND e.partition = %(partition)s
-    AND e.leader_epoch = own.epoch AND e.segment_id = %(segment_id)s),
-taken AS (
-  {_TAKE}
-    AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
-    AND EXISTS (SELECT FROM mine)
-    AND NOT EXISTS ({_OVERLAPS_ANOTHER})
-  RETURNING p.version),
+  SELECT topic_id, partition, r.leader_epoch, r.start_offset, segment_id, r.end_offset, txn_index_empty, false
+  FROM taken, unnest(epochs, epoch_starts, epoch_ends) AS r (leader_epoch, start_offset, end_offset)),
 finished AS (
-  UPDATE remote_log_segment SET state = {_FINISHED}, broker_id = %(broker_id)s, event_timestamp_ms = %(event_timestamp_ms)s,
-    custom_metadata = %(custom_metadata)s::bytea, version = taken.version, updated_at_ms = %(now_ms)s,
-    writer_leader_epoch = coalesce(%(leader_epoch)s::int, writer_leader_epoch)
-  FROM taken WHERE segment_id = %(segment_id)s),
+  UPDATE remote_log_segment s SET state = q.state, broker_id = q.broker_id, event_timestamp_ms = q.event_timestamp_ms,
+    custom_metadata = q.custom_metadata, version = q.version, updated_at_ms = q.now_ms,
+    writer_leader_epoch = coalesce(q.leader_epoch, s.writer_leader_epoch)
+  FROM taken q WHERE q.state = {_FINISHED} AND s.segment_id = q.segment_id),
+finished_ranges AS MATERIALIZED (
+  SELECT topic_id, partition, r.leader_epoch, segment_id, r.end_offset, version FROM taken JOIN finishing r USING (number)),
 raised AS (
   INSERT INTO remote_log_epoch AS h (topic_id, partition, leader_epoch, highest_offset)
-  SELECT %(topic_id)s, %(partition)s, mine.leader_epoch, mine.end_offset FROM taken, mine
+  SELECT topic_id, partition, leader_epoch, end_offset FROM finished_ranges
   ON CONFLICT (topic_id, partition, leader_epoch)
   DO UPDATE SET highest_offset = greatest(h.highest_offset, excluded.highest_offset)),
 answering AS (
-  UPDATE remote_log_segment_epoch e SET referenced = true, finished_version = taken.version FROM taken, mine
-  WHERE e.topic_id = %(topic_id)s AND e.partition = %(partition)s AND e.leader_epoch = mine.leader_epoch
-    AND e.segment_id = %(segment_id)s)
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-  broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
-SELECT %(topic_id)s, %(partition)s, version, %(now_ms)s, %(segment_id)s, {_STARTED}, {_FINISHED}, %(broker_id)s,
-  %(event_timestamp_ms)s, %(custom_metadata)s::bytea, %(leader_epoch)s::int, %(reason)s::text, %(trace_id)s::text
-FROM taken
-RETURNING version
+  UPDATE remote_log_segment_epoch e SET referenced = true, finished_version = r.version FROM finished_ranges r
+  WHERE e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+logged AS (
+  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
+    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
+  SELECT topic_id, partition, version, now_ms, segment_id, CASE state WHEN {_FINISHED} THEN {_STARTED} END, state,
+    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id
+  FROM taken)
+SELECT number FROM taken
 """)
-"""Moves a segment from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, making it visible to lookups."""
+"""Adds segments whose ids are new, and moves others from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, where lookups see them."""
 
 
-async def has_effect(
-    connection: AsyncConnection, statement: DriverStatement, values: Mapping[str, Any]
-) -> bool:
-    """Runs one of the statements; False: nothing has changed."""
-    try:
-        return bool(await statement.rows(connection, values))
-    except IntegrityError:
-        # Another partition's segment was added under the same id at the same moment.
+@dataclass(slots=True)
+class _Write:
+    values: Mapping[str, Any]
+    may_have_applied: bool = False
+
+
+class FastPath:
+    """Runs `WRITE` for concurrent callers, of which no two may write to the same partition."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._batcher: RequestBatcher[_Write, bool] = RequestBatcher(
+            self._run, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=_is_of_one
+        )
+
+    async def has_effect(self, values: Mapping[str, Any]) -> bool:
+        """Tries one write; False: nothing has changed.
+
+        Raises:
+            RemoteStorageUnavailableError: The outcome may be unknown.
+        """
+        write = _Write(values)
+        if await self._batcher.answer(write):
+            return True
+        if write.may_have_applied:
+            # The transaction could reject a write that has succeeded, and the caller could not tell.
+            raise RemoteStorageUnavailableError(
+                "the write shared a statement with a cancelled request, and may have been applied",
+                reason=ErrorReason.DATABASE_UNAVAILABLE,
+            )
         return False
+
+    async def _run(self, writes: Sequence[_Write]) -> list[bool]:
+        values = statement_values([each.values for each in writes])
+
+        async def work(connection: AsyncConnection) -> set[int]:
+            try:
+                return {number for (number,) in await WRITE.rows(connection, values)}
+            except IntegrityError:
+                # Another partition's segment was added under the same id at the same moment.
+                return set()
+
+        try:
+            applied = await self._database.write_once(work)
+        except asyncio.CancelledError:
+            # The statement runs on, and the batcher repeats the writes of the other callers.
+            for each in writes:
+                each.may_have_applied = True
+            raise
+        return [number in applied for number in range(len(writes))]
+
+
+def statement_values(writes: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Parameters of `WRITE`."""
+    numbered = [{**values, "number": number} for number, values in enumerate(writes)]
+    # A SQL_ASCII database stores any UTF-8, but rejects escapes of it.
+    return {"writes": json.dumps(numbered, ensure_ascii=False)}
 
 
 def origin_values(leader_epoch: int | None, trace_id: str, now_ms: int) -> dict[str, Any]:
-    """Parameters shared by both statements: writer, trace id and time."""
-    return {
-        "leader_epoch": None if leader_epoch is None else Int4(leader_epoch),
-        "trace_id": trace_id,
-        "now_ms": Int8(now_ms),
-    }
+    """Values that every write has: writer, trace id and time."""
+    return {"leader_epoch": leader_epoch, "trace_id": trace_id, "now_ms": now_ms}
 
 
 def add_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
-    """Parameters of `ADD`, without those of `origin_values`."""
+    """Values that add a segment, without those of `origin_values`."""
     ranges = metadata.epoch_ranges()
     return {
         **_ids(metadata.segment_id),
-        "start_offset": Int8(metadata.start_offset),
-        "end_offset": Int8(metadata.end_offset),
-        "broker_id": Int4(metadata.broker_id),
-        "max_timestamp_ms": Int8(metadata.max_timestamp_ms),
-        "event_timestamp_ms": Int8(metadata.event_timestamp_ms),
-        "segment_size_bytes": Int8(metadata.segment_size_bytes),
-        "custom_metadata": metadata.custom_metadata,
+        "state": _STARTED,
+        "reason": "copy started",
+        "start_offset": metadata.start_offset,
+        "end_offset": metadata.end_offset,
+        "broker_id": metadata.broker_id,
+        "max_timestamp_ms": metadata.max_timestamp_ms,
+        "event_timestamp_ms": metadata.event_timestamp_ms,
+        "segment_size_bytes": metadata.segment_size_bytes,
+        "custom_metadata": _bytea(metadata.custom_metadata),
         "txn_index_empty": metadata.txn_index_empty,
-        "epochs": [Int4(epoch) for epoch in ranges],
-        "epoch_starts": [Int8(start) for start, _ in ranges.values()],
-        "epoch_ends": [Int8(end) for _, end in ranges.values()],
+        "epochs": list(ranges),
+        "epoch_starts": [start for start, _ in ranges.values()],
+        "epoch_ends": [end for _, end in ranges.values()],
     }
 
 
 def is_plain_finish(update: RemoteLogSegmentMetadataUpdate) -> bool:
-    """Whether an update is eligible for `FINISH`."""
+    """Whether an update is eligible for `WRITE`."""
     custom_metadata = update.custom_metadata or b""
     return (
         update.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
@@ -162,12 +209,13 @@ def is_plain_finish(update: RemoteLogSegmentMetadataUpdate) -> bool:
 
 
 def finish_values(update: RemoteLogSegmentMetadataUpdate) -> dict[str, Any]:
-    """Parameters of `FINISH`, without those of `origin_values`."""
+    """Values that finish a segment, without those of `origin_values`."""
     return {
         **_ids(update.segment_id),
-        "broker_id": Int4(update.broker_id),
-        "event_timestamp_ms": Int8(update.event_timestamp_ms),
-        "custom_metadata": update.custom_metadata,
+        "state": _FINISHED,
+        "broker_id": update.broker_id,
+        "event_timestamp_ms": update.event_timestamp_ms,
+        "custom_metadata": _bytea(update.custom_metadata),
         "reason": update.reason,
     }
 
@@ -175,8 +223,16 @@ def finish_values(update: RemoteLogSegmentMetadataUpdate) -> dict[str, Any]:
 def _ids(segment_id: RemoteLogSegmentId) -> dict[str, Any]:
     key = partition_key(segment_id.topic_id_partition)
     return {
-        "segment_id": segment_uuid(segment_id),
-        "topic_id": key.topic_id,
-        # Use one integer type, because each type would get its own prepared statement.
-        "partition": Int4(key.partition),
+        "segment_id": segment_uuid(segment_id).hex,
+        "topic_id": key.topic_id.hex,
+        "partition": key.partition,
     }
+
+
+def _bytea(value: bytes | None) -> str | None:
+    return None if value is None else "\\x" + value.hex()
+
+
+def _is_of_one(error: Exception) -> bool:
+    """A value that PostgreSQL rejects affects one write, and rolls the statement back; an outage affects all."""
+    return isinstance(error, InvalidRequestError) or not isinstance(error, AquiferError)

@@ -20,7 +20,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
-from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log import fast_writes as plain
 from aquifer_metadata.adapters.postgres.remote_log import references as remote_log_references
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
@@ -48,13 +47,14 @@ class RemoteLogWrites:
         self._signal = signal
         self._clock = clock
         self._trace_id = trace_id
+        self._fast_path = plain.FastPath(database)
         # Kept only while in use.
         self._turns: WeakValueDictionary[PartitionKey, asyncio.Lock] = WeakValueDictionary()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
-        if await self._is_done(plain.ADD, plain.add_values(metadata), tip, leader_epoch):
+        if await self._is_done(plain.add_values(metadata), tip, leader_epoch):
             return
         values = segment_values(metadata) | self._origin(leader_epoch) | {"reason": "copy started"}
 
@@ -77,7 +77,7 @@ class RemoteLogWrites:
         tip = segment_id.topic_id_partition
         lifecycle.check_update_target(update)
         if plain.is_plain_finish(update) and await self._is_done(
-            plain.FINISH, plain.finish_values(update), tip, leader_epoch
+            plain.finish_values(update), tip, leader_epoch
         ):
             return
         origin = self._origin(leader_epoch) | {"reason": update.reason}
@@ -172,21 +172,15 @@ class RemoteLogWrites:
             await self._database.write(work)
 
     async def _is_done(
-        self,
-        statement: DriverStatement,
-        values: dict[str, Any],
-        tip: TopicIdPartition,
-        leader_epoch: int | None,
+        self, values: dict[str, Any], tip: TopicIdPartition, leader_epoch: int | None
     ) -> bool:
         """Tries the single-statement path; False if it did not apply and changed nothing."""
         values |= plain.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         key = partition_key(tip)
         turn = self._turns.get(key) or self._turns.setdefault(key, asyncio.Lock())
-        # Concurrent writes would make each other's fast path fail.
+        # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
         async with turn:
-            done = await self._database.write_once(
-                lambda connection: plain.has_effect(connection, statement, values)
-            )
+            done = await self._fast_path.has_effect(values)
         if done:
             self._signal.changed(partition_signal(tip))
         return done
