@@ -1,4 +1,4 @@
-"""The metadata service alone: lookups, writes, readiness and retention over tables of up to ten million segments.
+"""The metadata service alone: lookups, writes, group lag, readiness and retention over tables of up to ten million segments.
 
 AQUIFER_BENCH_SEGMENTS takes the place of the ten million where time is short; they are loaded once and kept in build/bench-cache.
 """
@@ -43,6 +43,7 @@ from bench.metadata.databases import (
     empty_database,
 )
 from bench.metadata.deletion import copied, lookups_beside_deletion
+from bench.metadata.lag import lag_rounds
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
@@ -106,6 +107,7 @@ async def measure() -> dict[str, float]:
         figures = await _lookups(small, large)
         figures["retention_candidates_ms_1e5"] = await _retention(long)
         figures["add_finish_per_s"] = await _writes(await empty_database(dsn, "bench_writes"))
+        figures |= await lag_rounds(await empty_database(dsn, "bench_lag"))
         figures["bytes_per_segment"] = dataset_bytes(large) / large.segments
         figures["segments"] = large.segments
         both = await cached_dataset(dsn, 2 * LONG_LOG, 2)

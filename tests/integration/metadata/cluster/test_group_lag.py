@@ -1,4 +1,4 @@
-"""SummarizeGroupLag with invalid requests and with more than a response can hold."""
+"""SummarizeGroupLag with invalid requests and with more than a response can hold, and its cost."""
 
 import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
@@ -9,6 +9,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.tables import group_offset
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import create, register
+from fixtures.metadata.lag_rounds import TABLES, add_groups, add_topics, lag_round
+from fixtures.metadata.table_reads import execute
 
 GROUPS = LAG_SERIES.most + 10
 
@@ -43,3 +45,35 @@ async def test_invalid_requests_are_refused(metadata):
     for end_offset, limit in ((-1, 1), (0, 0)):
         with pytest.raises(InvalidRequestError):
             await metadata.summarize_lag(LagKind.SHARE, 1, {topic_id: {0: end_offset}}, limit)
+
+
+@pytest.mark.parametrize("kind", LagKind)
+@pytest.mark.parametrize("statistics", ["none", "empty", "one group", "emptied", "current"])
+async def test_ten_brokers_read_as_much_as_one(metadata_dsn, kind, statistics):
+    topics, partitions, groups = 5, 20, 60
+    async with Database(DatabaseOptions(dsn=metadata_dsn, pool_size=1)) as database:
+        await execute(
+            database, *(f"ALTER TABLE {t} SET (autovacuum_enabled = off)" for t in TABLES)
+        )
+        if statistics == "empty":
+            await execute(database, "VACUUM ANALYZE")
+        await add_topics(database, topics, partitions)
+        if statistics == "emptied":
+            await add_groups(database, groups)
+            await execute(database, "DELETE FROM group_offset", "DELETE FROM share_state")
+            await execute(database, "VACUUM (ANALYZE, TRUNCATE false)")
+        await add_groups(database, 1)
+        if statistics == "one group":
+            await execute(database, "ANALYZE")
+        # Enough calls for the driver to prepare the statement, and for PostgreSQL to keep a plan.
+        await lag_round(database, kind, partitions)
+        await add_groups(database, groups - 1)
+        if statistics == "current":
+            await execute(database, "ANALYZE")
+        one, ten = [await lag_round(database, kind, brokers) for brokers in (1, 10)]
+
+    assert one.lags == ten.lags
+    assert list(ten.lags.values()) == [partitions] * (groups * topics)
+    positions = topics * partitions * groups
+    assert positions <= ten.reads.rows <= 1.1 * positions
+    assert ten.reads.buffers <= 1.1 * min(one.reads.buffers, 1.2 * positions)

@@ -275,7 +275,7 @@ group_offset = Table(
     # When the retention started; null until a coordinator that stores its groups has seen the offset.
     Column("retained_from_ms", BigInteger),
     Column("topic_id", Uuid),
-    Index("group_offset_by_topic", "topic"),
+    Index("group_offset_by_partition", "topic", "partition"),
 )
 
 group_state = Table(
@@ -296,7 +296,7 @@ share_state = Table(
     Column("ranges", JSONB, nullable=False),
     Column("token", BigInteger, nullable=False, server_default="0"),
     Column("sequence", BigInteger, nullable=False, server_default="0"),
-    Index("share_state_by_topic", "topic_id"),
+    Index("share_state_by_partition", "topic_id", "partition"),
 )
 
 producer_id_block = Table(

@@ -1,4 +1,8 @@
-"""Sums the lag of groups in PostgreSQL, so that no row per group and partition leaves it."""
+"""Sums the lag of groups in PostgreSQL, so that no row per group and partition leaves it.
+
+A call reads only its broker's partitions and their positions, by index, so a round costs the same for any number of brokers.
+OFFSET 0 keeps each subquery a probe for one partition; as a join, it could become a scan of the table.
+"""
 
 from typing import Final
 
@@ -16,29 +20,31 @@ _PARTITION_LAGS: Final = {
 SELECT group_id, led.topic_id, end_offset - CASE WHEN resumed_at = '[]' OR leader_epoch < 0 THEN "offset"
   ELSE least("offset", (SELECT min(CAST(resumed ->> 1 AS bigint)) FROM jsonb_array_elements(resumed_at) resumed
     WHERE CAST(resumed ->> 0 AS int) > leader_epoch)) END AS lag
-FROM led JOIN group_offset USING (topic, partition)
+FROM led, LATERAL (SELECT * FROM group_offset WHERE topic = led.topic AND partition = led.partition OFFSET 0) group_offset
 WHERE "offset" >= 0 AND coalesce(group_offset.topic_id, led.topic_id) = led.topic_id
 """,
     # As in DescribeShareGroupOffsets. A range is a `DeliveryRange`.
     LagKind.SHARE: """
-SELECT group_id, topic_id, end_offset - start_offset - (
+SELECT group_id, led.topic_id, end_offset - start_offset - (
   SELECT coalesce(sum(CAST(span ->> 1 AS bigint) - CAST(span ->> 0 AS bigint) + 1), 0)
   FROM jsonb_array_elements(ranges) span WHERE CAST(span ->> 3 AS boolean)) AS lag
-FROM led JOIN share_state USING (topic_id, partition) WHERE start_offset >= 0
+FROM led, LATERAL (SELECT * FROM share_state WHERE topic_id = led.topic_id AND partition = led.partition OFFSET 0) share_state
+WHERE start_offset >= 0
 """,
 }
-# With outdated statistics the planner may compare every position with every partition of its topic.
+# With outdated statistics, or a plan kept from when a table was small, each probe may scan the table.
 # Compiling the statement would take longer than running it.
-_PLANNER: Final = text(
-    "SELECT set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)"
-)
+_PLANNER: Final = text("""
+SELECT set_config('enable_seqscan', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true),
+  set_config('jit', 'off', true)
+""")
 _QUERIES: Final = {
     kind: text(f"""
-WITH led AS (
-  SELECT topic_id, topic.name AS topic, partition, end_offset, resumed_at
+WITH led AS MATERIALIZED (
+  SELECT ends.*, (SELECT name FROM topic WHERE topic_id = ends.topic_id) AS topic, resumed_at
   FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:end_offsets AS bigint[]))
-    ends (topic_id, partition, end_offset)
-  JOIN topic_partition USING (topic_id, partition) JOIN topic USING (topic_id)
+    ends (topic_id, partition, end_offset),
+  LATERAL (SELECT leader, resumed_at FROM topic_partition WHERE topic_id = ends.topic_id AND partition = ends.partition OFFSET 0) p
   WHERE leader = :broker_id
 ), summed AS (
   SELECT group_id, topic_id, sum(greatest(lag, 0)) AS lag FROM ({lags}) lags GROUP BY group_id, topic_id

@@ -22,8 +22,8 @@ WHERE c.relname = :name AND pg_table_is_visible(i.indrelid)
 _SET_LOCK_TIMEOUT = text("SELECT set_config('lock_timeout', :wait, false)")
 
 
-def build_index(name: str, table: str, columns: Sequence[str], where: str) -> None:
-    """Build a partial index concurrently; idempotent, even after an interruption.
+def build_index(name: str, table: str, columns: Sequence[str], where: str | None = None) -> None:
+    """Build an index concurrently; idempotent, even after an interruption.
 
     Commits the migration's earlier steps. Waits up to `index_wait_s` of `migrate` for older transactions,
     without blocking them.
@@ -41,7 +41,7 @@ def build_index(name: str, table: str, columns: Sequence[str], where: str) -> No
             table,
             list(columns),
             unique=False,
-            postgresql_where=text(where),
+            postgresql_where=None if where is None else text(where),
             postgresql_concurrently=True,
         )
 
