@@ -92,6 +92,12 @@
       <version>${opentelemetry.version}</version>
     </dependency>
     <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-server-common</artifactId>
+      <version>${kafka.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <version>${junit.version}</version>
@@ -131,6 +137,7 @@
             <include>aquifer/errors/v1/*.proto</include>
             <include>aquifer/storage/v1/*.proto</include>
             <include>aquifer/metadata/v1/remote_log_metadata_service.proto</include>
+            <include>aquifer/metadata/v1/kafka_cluster_service.proto</include>
           </includes>
         </configuration>
         <executions>

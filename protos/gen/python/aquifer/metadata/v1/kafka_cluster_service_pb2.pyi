@@ -250,6 +250,7 @@ class ReportedFailure(_message.Message):
     FOR_MS_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
     task: Global___KafkaTask.ValueType
     """The task."""
     count: _builtins.int
@@ -260,6 +261,8 @@ class ReportedFailure(_message.Message):
     """Reason of the last, of `aquifer.errors.v1` if a service gave one."""
     error: _builtins.str
     """Its text. Empty after the first 100 failures of a report."""
+    offset: _builtins.int
+    """Of a read: the last offset of its segment."""
     def __init__(
         self,
         *,
@@ -268,10 +271,11 @@ class ReportedFailure(_message.Message):
         for_ms: _builtins.int = ...,
         reason: _builtins.str = ...,
         error: _builtins.str = ...,
+        offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "error", b"error", "for_ms", b"for_ms", "reason", b"reason", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "error", b"error", "for_ms", b"for_ms", "offset", b"offset", "reason", b"reason", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

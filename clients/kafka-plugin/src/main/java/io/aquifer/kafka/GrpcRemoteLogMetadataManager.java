@@ -1,11 +1,12 @@
 package io.aquifer.kafka;
 
+import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.metadata.MetadataClient;
 import io.aquifer.kafka.telemetry.Telemetry;
-import java.util.HashSet;
+import java.util.Collections;
 import java.util.Iterator;
 import java.util.Map;
 import java.util.Objects;
@@ -100,10 +101,15 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
         return client().delete(Objects.requireNonNull(metadata, "metadata"));
     }
 
-    /** Every segment that is not DELETE_SEGMENT_FINISHED, by start offset. */
+    /**
+     * Every segment that is not DELETE_SEGMENT_FINISHED, by start offset. If Kafka asks in order to delete them all, it gets none, and
+     * the plugin deletes them in the background.
+     */
     @Override
     public Iterator<RemoteLogSegmentMetadata> listRemoteLogSegments(TopicIdPartition partition) throws RemoteStorageException {
-        return client().list(partition);
+        MetadataClient client = client();
+        boolean isDeferred = KafkaCaller.deletion().filter(cause -> client.deferDeletion(partition, cause)).isPresent();
+        return isDeferred ? Collections.emptyIterator() : client.list(partition);
     }
 
     /** The segments of a leader epoch, by start offset. */
@@ -118,9 +124,8 @@ public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataMana
     public void onPartitionLeadershipChanges(Set<TopicIdPartition> leaders, Set<TopicIdPartition> followers) {
         Parts ready = parts;
         if (ready != null) {
-            Set<TopicIdPartition> assigned = new HashSet<>(leaders);
-            assigned.addAll(followers);
-            ready.client().assign(assigned);
+            ready.client().assign(followers, false);
+            ready.client().assign(leaders, true);
         }
     }
 

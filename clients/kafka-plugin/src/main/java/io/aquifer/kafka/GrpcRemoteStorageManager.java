@@ -1,19 +1,14 @@
 package io.aquifer.kafka;
 
-import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
+import io.aquifer.kafka.broker.KafkaCaller;
+import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
-import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.previous.PreviousManager;
-import io.aquifer.kafka.previous.SegmentOwners;
 import io.aquifer.kafka.rpc.InterruptGrace;
-import io.aquifer.kafka.rpc.RpcException;
-import io.aquifer.kafka.storage.FailureThrottle;
-import io.aquifer.kafka.storage.StorageClient;
-import io.aquifer.kafka.telemetry.Operation;
-import io.aquifer.kafka.telemetry.Telemetry;
-import java.io.ByteArrayInputStream;
+import io.aquifer.kafka.storage.SegmentDeletions;
+import io.aquifer.kafka.storage.SegmentStore;
 import java.io.InputStream;
 import java.util.Map;
 import java.util.Optional;
@@ -21,7 +16,6 @@ import org.apache.kafka.common.config.ConfigException;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
-import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager;
 import org.slf4j.Logger;
@@ -30,20 +24,16 @@ import org.slf4j.LoggerFactory;
 /**
  * Kafka's {@link RemoteStorageManager} on Aquifer's storage services.
  *
- * <p>Thread-safe. Data methods throw only {@link RemoteStorageException} or its not-found subclass. An interrupt
- * cancels the call and leaves the thread's interrupt flag set, unless it is a read that finishes within its {@link InterruptGrace}.
+ * <p>Thread-safe. Data methods throw {@link RemoteStorageException} or its not-found subclass; on request and fetcher threads also Kafka's
+ * retriable {@code ReplicaNotAvailableException}, instead of waiting long. An interrupt cancels the call and leaves the thread's interrupt
+ * flag set, unless it is a read that finishes within its {@link InterruptGrace}.
  */
 public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteStorageManager.class);
 
-    private final FailureThrottle failures = new FailureThrottle();
     private volatile Parts parts;
 
-    private record Parts(StorageClient client, Telemetry telemetry, Optional<PreviousManager> previous, SegmentOwners owners) {
-        /** The previous manager, if there is one and the segment is not Aquifer's. */
-        Optional<PreviousManager> previousFor(Operation operation, RemoteLogSegmentMetadata metadata, boolean isForRead) throws RpcException {
-            return previous.isEmpty() || owners.isOurs(operation, metadata, isForRead) ? Optional.empty() : previous;
-        }
+    private record Parts(SegmentStore store, SegmentDeletions deletions) {
     }
 
     /** Kafka instantiates it, then calls {@link #configure}. */
@@ -61,11 +51,10 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         try {
             Settings settings = Settings.parse(Role.STORAGE, configs);
             previous = PreviousManager.open(settings, configs);
-            StorageClient client = new StorageClient(settings);
-            Telemetry telemetry = new Telemetry(settings, "GrpcRemoteStorageManager");
-            client.showIn(telemetry);
-            client.connect();
-            parts = new Parts(client, telemetry, previous, new SegmentOwners(client));
+            SegmentStore store = new SegmentStore(settings, previous);
+            SegmentDeletions deletions = new SegmentDeletions(new LogDirs(settings.logDir()), store);
+            store.telemetry().gauge("DeletionsPending", "storage.deletions.pending", deletions::count);
+            parts = new Parts(store, deletions);
             LOG.info("Aquifer storage at {} (TLS: {})", settings.endpoints(), settings.tls());
         } catch (SettingsException error) {
             previous.ifPresent(PreviousManager::close);
@@ -77,17 +66,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     @Override
     public Optional<CustomMetadata> copyLogSegmentData(RemoteLogSegmentMetadata metadata, LogSegmentData data)
             throws RemoteStorageException {
-        Parts ready = ready();
-        try (Operation operation = begin(ready, "copy", metadata)) {
-            try {
-                CopyLogSegmentDataResponse answer = ready.client().copy(operation, metadata, data);
-                return answer.hasCustomMetadata()
-                        ? Optional.of(new CustomMetadata(answer.getCustomMetadata().toByteArray()))
-                        : Optional.empty();
-            } catch (Exception error) {
-                throw failures.shorten(operation.failed(StorageErrors.of("copying " + metadata.remoteLogSegmentId(), error)));
-            }
-        }
+        return ready().store().copy(metadata, data);
     }
 
     /** Opens the segment from a position to its end. */
@@ -106,39 +85,17 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     /** Reads a whole index. */
     @Override
     public InputStream fetchIndex(RemoteLogSegmentMetadata metadata, IndexType indexType) throws RemoteStorageException {
-        Parts ready = ready();
-        try (Operation operation = begin(ready, "fetchIndex", metadata)) {
-            operation.reading(indexType.name());
-            long startNanos = System.nanoTime();
-            try {
-                Optional<PreviousManager> previous = ready.previousFor(operation, metadata, true);
-                return previous.isPresent()
-                        ? previous.get().fetchIndex(metadata, indexType)
-                        : InterruptGrace.finished(new ByteArrayInputStream(ready.client().fetchIndex(operation, metadata, indexType)));
-            } catch (Exception error) {
-                RemoteStorageException failure = operation.failed(StorageErrors.of(
-                        "fetching the " + indexType + " index of " + metadata.remoteLogSegmentId(), error));
-                boolean isExpected = indexType == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
-                throw isExpected ? InterruptGrace.finished(failure) : failures.delay(startNanos, failure);
-            }
-        }
+        SegmentStore store = ready().store();
+        return KafkaCaller.isForeground() ? store.fetchIndexPromptly(metadata, indexType) : store.fetchIndex(metadata, indexType);
     }
 
-    /** Deletes the segment with its indexes; idempotent. */
+    /** Deletes the segment with its indexes; idempotent. As a step of a partition's deletion, it only records the segment. */
     @Override
     public void deleteLogSegmentData(RemoteLogSegmentMetadata metadata) throws RemoteStorageException {
-        Parts ready = ready();
-        try (Operation operation = begin(ready, "delete", metadata)) {
-            try {
-                Optional<PreviousManager> previous = ready.previousFor(operation, metadata, false);
-                // A segment without a manifest may also be a failed copy of ours. The service deletes only its own objects.
-                ready.client().delete(operation, metadata);
-                if (previous.isPresent()) {
-                    previous.get().delete(metadata);
-                }
-            } catch (Exception error) {
-                throw failures.shorten(operation.failed(StorageErrors.of("deleting " + metadata.remoteLogSegmentId(), error)));
-            }
+        if (KafkaCaller.deletion().isPresent()) {
+            ready().deletions().defer(metadata);
+        } else {
+            ready().store().delete(metadata);
         }
     }
 
@@ -148,30 +105,14 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
         Parts open = parts;
         parts = null;
         if (open != null) {
-            open.client().close();
-            open.previous().ifPresent(PreviousManager::close);
-            open.telemetry().close();
+            open.deletions().close();
+            open.store().close();
         }
     }
 
     private InputStream fetch(RemoteLogSegmentMetadata metadata, int start, Long endInclusive) throws RemoteStorageException {
-        Parts ready = ready();
-        Operation operation = begin(ready, "fetch", metadata);
-        long startNanos = System.nanoTime();
-        try {
-            Optional<PreviousManager> previous = ready.previousFor(operation, metadata, true);
-            if (previous.isEmpty()) {
-                return InterruptGrace.finished(failures.wrap(startNanos, ready.client().fetch(operation, metadata, start, endInclusive)));
-            }
-            InputStream stream = previous.get().fetch(metadata, start, endInclusive);
-            operation.close();
-            return failures.wrap(startNanos, stream);
-        } catch (Exception error) {
-            try (operation) {
-                throw failures.delay(startNanos, operation.failed(StorageErrors.of(
-                        "fetching " + metadata.remoteLogSegmentId() + " from position " + start, error)));
-            }
-        }
+        SegmentStore store = ready().store();
+        return KafkaCaller.isForeground() ? store.fetchPromptly(metadata, start, endInclusive) : store.fetch(metadata, start, endInclusive);
     }
 
     private Parts ready() throws RemoteStorageException {
@@ -180,9 +121,5 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
             throw new RemoteStorageException("the storage manager is not configured, or closed");
         }
         return ready;
-    }
-
-    private static Operation begin(Parts ready, String name, RemoteLogSegmentMetadata metadata) {
-        return ready.telemetry().begin(name, metadata.remoteLogSegmentId().toString());
     }
 }

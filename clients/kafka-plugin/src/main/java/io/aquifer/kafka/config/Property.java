@@ -13,6 +13,7 @@ public enum Property {
     METADATA_ENDPOINTS("aquifer.metadata.endpoints", null, "Metadata services as host:port, separated by commas; required below `rlmm.config.`."),
     PREVIOUS_CLASS_NAME("aquifer.previous.class.name", null, "The RemoteStorageManager used before Aquifer; it keeps serving and deleting its segments. Its settings go below `aquifer.previous.config.`."),
     PREVIOUS_CLASS_PATH("aquifer.previous.class.path", null, "Class path of that manager, in the form of `remote.log.storage.manager.class.path`; unset: the broker's."),
+    PREVIOUS_COPY("aquifer.previous.copy", "false", "Sends new copies to that manager, for a move to or from it. Aquifer still serves and deletes its own segments."),
     TLS_ENABLE("aquifer.tls.enable", "false", "Enables TLS. Setting any other `aquifer.tls` property also enables it."),
     TLS_CA_FILE("aquifer.tls.ca.file", null, "PEM file of trusted CA certificates; unset: the JVM's trust store."),
     TLS_CERTIFICATE_FILE("aquifer.tls.certificate.file", null, "PEM file of the broker's certificate chain, for mutual TLS."),

@@ -1,5 +1,6 @@
 package io.aquifer.kafka.config;
 
+import com.google.common.primitives.Ints;
 import java.net.URI;
 import java.net.URISyntaxException;
 import java.nio.file.Files;
@@ -18,15 +19,17 @@ public final class Settings {
     private final Map<Property, String> values;
     private final List<HostPort> endpoints;
     private final String brokerId;
+    private final Optional<String> clusterId;
     private final Optional<Path> logDir;
     private final Map<String, Object> previousConfigs;
 
-    private Settings(Role role, Map<Property, String> values, String brokerId, Optional<Path> logDir, Map<String, Object> previousConfigs) {
+    private Settings(Role role, Map<Property, String> values, Map<String, ?> ofKafka, Map<String, Object> previousConfigs) {
         this.previousConfigs = Map.copyOf(previousConfigs);
         this.role = role;
         this.values = values;
-        this.brokerId = brokerId;
-        this.logDir = logDir;
+        this.brokerId = Optional.ofNullable(ofKafka.get("broker.id")).map(Object::toString).orElse("unknown");
+        this.clusterId = Optional.ofNullable(ofKafka.get("cluster.id")).map(Object::toString);
+        this.logDir = Optional.ofNullable(ofKafka.get("log.dir")).map(each -> Path.of(each.toString()));
         String text = values.get(role.endpoints());
         if (text == null) {
             throw new SettingsException(role.endpoints().key() + " is missing; use host:port, or several separated by commas");
@@ -52,9 +55,7 @@ public final class Settings {
                 values.put(property, value.toString().strip());
             }
         });
-        Object broker = configs.get("broker.id");
-        Optional<Path> logDir = Optional.ofNullable(configs.get("log.dir")).map(each -> Path.of(each.toString()));
-        return new Settings(role, values, broker == null ? "unknown" : broker.toString(), logDir, previous);
+        return new Settings(role, values, configs, previous);
     }
 
     /** The previous RemoteStorageManager's settings, without their prefix. */
@@ -75,6 +76,16 @@ public final class Settings {
     /** Kafka's broker id, for names of metrics and for traces. */
     public String brokerId() {
         return brokerId;
+    }
+
+    /** The same as a number; empty outside a broker. */
+    public Optional<Integer> brokerNumber() {
+        return Optional.ofNullable(Ints.tryParse(brokerId));
+    }
+
+    /** Kafka's cluster id, which it gives to the metadata manager. */
+    public Optional<String> clusterId() {
+        return clusterId;
     }
 
     /** The broker's first log directory, which Kafka gives to the metadata manager. */
@@ -112,6 +123,15 @@ public final class Settings {
         throw new SettingsException(property.key() + "=" + text + ": use an integer from " + least + " to " + Integer.MAX_VALUE);
     }
 
+    /** A property that is true or false. */
+    public boolean flag(Property property) {
+        String text = text(property).orElseThrow();
+        if (!text.equals("true") && !text.equals("false")) {
+            throw new SettingsException(property.key() + "=" + text + ": use true or false");
+        }
+        return text.equals("true");
+    }
+
     /** The share of traces to record. */
     public double sampleRatio() {
         String text = text(Property.TELEMETRY_SAMPLE_RATIO).orElseThrow();
@@ -133,7 +153,7 @@ public final class Settings {
 
     /** Whether connections use TLS. */
     public boolean tls() {
-        return Boolean.parseBoolean(text(Property.TLS_ENABLE).orElseThrow())
+        return flag(Property.TLS_ENABLE)
                 || values.keySet().stream().anyMatch(each -> each != Property.TLS_ENABLE && each.key().startsWith("aquifer.tls."));
     }
 
@@ -152,7 +172,8 @@ public final class Settings {
     private void checkPrevious() {
         String key = Property.PREVIOUS_CLASS_NAME.key();
         boolean named = values.containsKey(Property.PREVIOUS_CLASS_NAME);
-        if (!named && (values.containsKey(Property.PREVIOUS_CLASS_PATH) || !previousConfigs.isEmpty())) {
+        boolean copies = flag(Property.PREVIOUS_COPY);
+        if (!named && (copies || values.containsKey(Property.PREVIOUS_CLASS_PATH) || !previousConfigs.isEmpty())) {
             throw new SettingsException(key + " is missing; set it, or remove the other aquifer.previous properties");
         }
         if (named && role != Role.STORAGE) {
@@ -161,10 +182,7 @@ public final class Settings {
     }
 
     private void checkTls() {
-        String enable = text(Property.TLS_ENABLE).orElseThrow();
-        if (!enable.equals("true") && !enable.equals("false")) {
-            throw new SettingsException(Property.TLS_ENABLE.key() + "=" + enable + ": use true or false");
-        }
+        flag(Property.TLS_ENABLE);
         if (isSet(Property.TOKEN_FILE) && !tls()) {
             throw new SettingsException(Property.TOKEN_FILE.key() + " requires TLS; also set " + Property.TLS_CA_FILE.key());
         }

@@ -1,5 +1,7 @@
 package io.aquifer.kafka.metadata;
 
+import io.aquifer.kafka.broker.LocalReplica;
+import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.metadata.Gaps.Gap;
 import io.aquifer.kafka.telemetry.LogThrottle;
 import java.io.IOException;
@@ -47,6 +49,11 @@ final class GapGuard {
         return checked.gaps() != Gaps.NONE;
     }
 
+    /** Compares now, and returns the first gap. */
+    Optional<Gap> firstGap() throws IOException, RemoteStorageException {
+        return compare().first();
+    }
+
     /** The finished segment that holds the offset in the epoch. */
     Optional<RemoteLogSegmentMetadata> find(int epoch, long offset) throws RemoteStorageException {
         Optional<RemoteLogSegmentMetadata> found = view.find(epoch, offset);
@@ -58,7 +65,7 @@ final class GapGuard {
         return view.find(epoch, offset);
     }
 
-    /** Every known segment, because Kafka deletes a topic's segments from this listing. It fails only instead of being empty. */
+    /** Every known segment, because Kafka may delete a topic's segments from this listing. It fails only instead of being empty. */
     Iterator<RemoteLogSegmentMetadata> list() throws RemoteStorageException {
         if (view.size() == 0) {
             try {

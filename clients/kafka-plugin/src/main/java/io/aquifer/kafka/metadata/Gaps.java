@@ -1,5 +1,6 @@
 package io.aquifer.kafka.metadata;
 
+import io.aquifer.kafka.broker.LocalReplica;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;

@@ -3,6 +3,10 @@ package io.aquifer.kafka.metadata;
 import aquifer.metadata.v1.RemoteLogMetadataServiceGrpc;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetForEpochRequest;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetForEpochResponse;
+import io.aquifer.kafka.background.Prefetcher;
+import io.aquifer.kafka.background.Worker;
+import io.aquifer.kafka.broker.KafkaCaller;
+import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
@@ -12,20 +16,19 @@ import io.aquifer.kafka.rpc.Endpoint;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
+import java.time.Duration;
 import java.util.Iterator;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
-import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.TimeoutException;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.errors.ReplicaNotAvailableException;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
@@ -40,6 +43,9 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
  * a view lacks offsets of the replica. Thread-safe.
  */
 public final class MetadataClient implements AutoCloseable {
+    private static final Duration FOREGROUND_WAIT = Duration.ofMillis(500);
+
+    private final Settings settings;
     private final Endpoints endpoints;
     private final Telemetry telemetry;
     private final Caller caller;
@@ -47,42 +53,60 @@ public final class MetadataClient implements AutoCloseable {
     private final PartitionViews views;
     private final MetadataWrites writes;
     private final LogDirs logDirs;
-    private final Map<TopicIdPartition, GapGuard> guards = new ConcurrentHashMap<>();
+    private final PartitionDeletions deletions;
+    private final Reporter reporter;
+    private final Prefetcher prefetcher = new Prefetcher();
+    private final Map<TopicIdPartition, ReplicaReport> replicas = new ConcurrentHashMap<>();
     private final long readyWaitNanos;
 
     /** A client that starts connecting, so that the first partitions are loaded before their first reads. */
     public MetadataClient(Settings settings, Telemetry telemetry) {
+        this.settings = settings;
         this.telemetry = telemetry;
         endpoints = Endpoints.open(settings);
         caller = new Caller(endpoints, settings);
-        scheduler = Executors.newSingleThreadScheduledExecutor(named("aquifer-metadata-watch"));
-        ExecutorService writers = Executors.newFixedThreadPool(settings.number(Property.WRITES_AT_ONCE), named("aquifer-metadata-write"));
+        scheduler = Executors.newSingleThreadScheduledExecutor(Worker.threads("aquifer-metadata-watch"));
+        TopicClaims claims = new TopicClaims(caller, settings.clusterId());
         views = new PartitionViews(endpoints, scheduler, settings);
-        writes = new MetadataWrites(caller, views, writers, telemetry, settings);
+        writes = new MetadataWrites(caller, claims, views, telemetry, settings);
         logDirs = new LogDirs(settings.logDir());
+        deletions = new PartitionDeletions(caller, claims, writes::isInFlight, telemetry, settings, logDirs);
+        reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, writes.failures(), deletions, logDirs), telemetry, settings);
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
         endpoints.showIn(telemetry);
         telemetry.gauge("Partitions", "metadata.partitions", views::count);
         telemetry.gauge("PartitionsReady", "metadata.partitions.ready", views::readyCount);
         telemetry.gauge("PartitionsIncomplete", "metadata.partitions.incomplete",
-                () -> guards.values().stream().filter(GapGuard::hasGaps).count());
+                () -> replicas.values().stream().filter(each -> each.guard().hasGaps()).count());
+        telemetry.gauge("DeletionsPending", "metadata.deletions.pending", deletions::count);
         telemetry.gauge("Segments", "metadata.segments", views::segmentCount);
         endpoints.all().forEach(Endpoint::connect);
     }
 
     /** Begins to watch partitions; returns at once. */
-    public void assign(Set<TopicIdPartition> partitions) {
-        views.assign(partitions);
-        // New guards, because a replica's log may have been replaced while it was a follower.
+    public void assign(Set<TopicIdPartition> partitions, boolean isLeader) {
         for (TopicIdPartition partition : partitions) {
-            views.view(partition).ifPresent(view -> guards.put(partition, newGuard(partition, view)));
+            PartitionView view = views.assign(partition, deletions.cancel(partition));
+            // A new guard, because a replica's log may have been replaced while it was a follower.
+            replicas.put(partition, new ReplicaReport(partition, isLeader, view, newGuard(partition, view)));
         }
+        reporter.changed();
+    }
+
+    /** Takes over the deletion of a partition's remote data; false if only Kafka can reach the storage manager. */
+    public boolean deferDeletion(TopicIdPartition partition, KafkaCaller.Deletion cause) {
+        boolean canDelete = StorageLink.find(settings).isPresent();
+        if (canDelete) {
+            deletions.defer(partition, cause);
+        }
+        return canDelete;
     }
 
     /** Stops watching partitions, without blocking. */
     public void stop(Set<TopicIdPartition> partitions) {
-        partitions.forEach(guards::remove);
+        partitions.forEach(replicas::remove);
         views.stop(partitions);
+        reporter.changed();
     }
 
     /** Whether a partition's view is complete; no call. */
@@ -97,7 +121,7 @@ public final class MetadataClient implements AutoCloseable {
 
     /** Moves a segment to another state. */
     public CompletableFuture<Void> update(RemoteLogSegmentMetadataUpdate update) {
-        return writes.update(update);
+        return writes.update(update).whenComplete((nothing, error) -> reporter.changed());
     }
 
     /** Records a step of a partition's deletion. */
@@ -107,7 +131,15 @@ public final class MetadataClient implements AutoCloseable {
 
     /** The finished segment that holds the offset in the epoch. */
     public Optional<RemoteLogSegmentMetadata> find(TopicIdPartition partition, int epoch, long offset) throws RemoteStorageException {
-        return guarded(partition, true).find(epoch, offset);
+        Optional<RemoteLogSegmentMetadata> found = guarded(partition, true).find(epoch, offset);
+        if (found.isPresent() && KafkaCaller.isFetcher()) {
+            // Kafka truncates the replica next, and only then reads the indexes. Better to fail before.
+            Optional<StorageLink> storage = StorageLink.find(settings);
+            if (storage.isPresent()) {
+                storage.get().prepareReplica(found.get());
+            }
+        }
+        return found;
     }
 
     /** The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. */
@@ -144,6 +176,9 @@ public final class MetadataClient implements AutoCloseable {
 
     @Override
     public void close() {
+        deletions.close();
+        reporter.close();
+        prefetcher.close();
         scheduler.shutdownNow();
         writes.close();
         views.close();
@@ -165,15 +200,18 @@ public final class MetadataClient implements AutoCloseable {
 
     private GapGuard newGuard(TopicIdPartition partition, PartitionView view) {
         return new GapGuard(partition, view, logDirs, epoch -> {
-            GetHighestOffsetForEpochResponse answer = askHighest(partition, epoch, true);
+            String key = "The deleted offset of " + partition + " in epoch " + epoch + " at revision " + view.revision();
+            GetHighestOffsetForEpochResponse answer = KafkaCaller.isForeground()
+                    ? prefetcher.get(key, FOREGROUND_WAIT, () -> askHighest(partition, epoch, true))
+                    : askHighest(partition, epoch, true);
             return answer.hasDeletedOffset() ? answer.getDeletedOffset() : -1;
         });
     }
 
     private GapGuard guarded(TopicIdPartition partition, boolean isForRead) throws RemoteStorageException {
         PartitionView view = loaded(partition, isForRead);
-        GapGuard guard = guards.get(partition);
-        return guard != null ? guard : newGuard(partition, view);
+        ReplicaReport replica = replicas.get(partition);
+        return replica != null ? replica.guard() : newGuard(partition, view);
     }
 
     private PartitionView loaded(TopicIdPartition partition, boolean isForRead) throws RemoteStorageException {
@@ -186,7 +224,9 @@ public final class MetadataClient implements AutoCloseable {
             return view;
         };
         try {
-            if (isForRead) {
+            if (KafkaCaller.isForeground()) {
+                ready.upTo(0);
+            } else if (isForRead) {
                 InterruptGrace.await(readyWaitNanos, ready);
             } else {
                 ready.upTo(readyWaitNanos);
@@ -203,14 +243,5 @@ public final class MetadataClient implements AutoCloseable {
             throw new RemoteResourceNotFoundException("the remote data of " + partition + " is deleted");
         }
         return view;
-    }
-
-    private static ThreadFactory named(String name) {
-        AtomicInteger number = new AtomicInteger();
-        return task -> {
-            Thread thread = new Thread(task, name + "-" + number.incrementAndGet());
-            thread.setDaemon(true);
-            return thread;
-        };
     }
 }

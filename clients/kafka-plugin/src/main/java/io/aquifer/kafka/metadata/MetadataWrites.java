@@ -1,32 +1,45 @@
 package io.aquifer.kafka.metadata;
 
+import static aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask.KAFKA_TASK_COPY;
+import static aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask.KAFKA_TASK_EXPIRATION;
+
+import aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask;
 import aquifer.metadata.v1.RemoteLogMetadataServiceGrpc;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.AddRemoteLogSegmentMetadataRequest;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.PutRemotePartitionDeleteMetadataRequest;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.UpdateRemoteLogSegmentMetadataRequest;
+import com.google.common.collect.ConcurrentHashMultiset;
+import com.google.common.collect.Multiset;
+import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.storage.StorageLink;
+import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadataUpdate;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
 /** Writes metadata; a future is complete when the service has it and this broker's own view shows it. */
 final class MetadataWrites implements AutoCloseable {
     private static final String CLOSED = "the metadata manager is closed";
+    /** The services know this text. */
+    private static final String ANOTHER_PLUGIN = "copied by another plugin";
 
     /** One call of the service. */
     @FunctionalInterface
@@ -43,17 +56,33 @@ final class MetadataWrites implements AutoCloseable {
     }
 
     private final Caller caller;
+    private final TopicClaims claims;
     private final PartitionViews views;
     private final ExecutorService executor;
     private final Telemetry telemetry;
+    private final Settings settings;
     private final long visibleWaitMs;
+    private final Failures failures = new Failures();
+    private final Multiset<TopicIdPartition> inFlight = ConcurrentHashMultiset.create();
 
-    MetadataWrites(Caller caller, PartitionViews views, ExecutorService executor, Telemetry telemetry, Settings settings) {
+    MetadataWrites(Caller caller, TopicClaims claims, PartitionViews views, Telemetry telemetry, Settings settings) {
         this.caller = caller;
+        this.claims = claims;
         this.views = views;
-        this.executor = executor;
+        this.executor = Executors.newFixedThreadPool(settings.number(Property.WRITES_AT_ONCE), Worker.threads("aquifer-metadata-write"));
+        this.settings = settings;
         this.telemetry = telemetry;
         this.visibleWaitMs = settings.number(Property.VISIBLE_WAIT_MS);
+    }
+
+    /** The writes that the service refused or did not answer. */
+    Failures failures() {
+        return failures;
+    }
+
+    /** Whether a write of the partition is queued or waits for its response. */
+    boolean isInFlight(TopicIdPartition partition) {
+        return inFlight.contains(partition);
     }
 
     CompletableFuture<Void> add(RemoteLogSegmentMetadata metadata) {
@@ -64,7 +93,10 @@ final class MetadataWrites implements AutoCloseable {
     }
 
     CompletableFuture<Void> update(RemoteLogSegmentMetadataUpdate update) {
-        var request = UpdateRemoteLogSegmentMetadataRequest.newBuilder().setUpdate(Segments.toProto(update)).build();
+        boolean isForeign = update.state() == RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+                && StorageLink.find(settings).map(StorageLink::copiesToPrevious).orElse(settings.clusterId().isPresent());
+        var request = UpdateRemoteLogSegmentMetadataRequest.newBuilder()
+                .setUpdate(Segments.toProto(update).toBuilder().setReason(isForeign ? ANOTHER_PLUGIN : "")).build();
         var wanted = VisibilityWaits.Wanted.segment(update.remoteLogSegmentId().id(), update.state());
         return write("updateMetadata", update.topicIdPartition(), update.remoteLogSegmentId().toString(), wanted, operation ->
                 caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getUpdateRemoteLogSegmentMetadataMethod(), request));
@@ -99,23 +131,29 @@ final class MetadataWrites implements AutoCloseable {
             return CompletableFuture.failedFuture(new RemoteStorageException(partition + " is not assigned to this broker"));
         }
         CompletableFuture<Void> written = new CompletableFuture<>();
+        boolean isCopy = wanted.segmentState() == RemoteLogSegmentState.COPY_SEGMENT_STARTED
+                || wanted.segmentState() == RemoteLogSegmentState.COPY_SEGMENT_FINISHED;
+        inFlight.add(partition);
+        written.whenComplete((nothing, error) -> inFlight.remove(partition));
         try {
-            executor.execute(new Turn(() -> run(name, subject, call, written), written));
+            executor.execute(new Turn(() -> run(name, partition, subject, isCopy ? KAFKA_TASK_COPY : KAFKA_TASK_EXPIRATION, call, written), written));
         } catch (RejectedExecutionException error) {
-            return CompletableFuture.failedFuture(new RemoteStorageException(CLOSED));
+            written.completeExceptionally(new RemoteStorageException(CLOSED));
         }
         return written
                 .thenCompose(nothing -> shown(view, partition, wanted))
                 .exceptionallyCompose(error -> CompletableFuture.failedFuture(readable(name, subject, error)));
     }
 
-    private void run(String name, String subject, Write call, CompletableFuture<Void> written) {
+    private void run(String name, TopicIdPartition partition, String subject, KafkaTask task, Write call, CompletableFuture<Void> written) {
         try (Operation operation = telemetry.begin(name, subject)) {
             try {
+                claims.require(operation, partition);
                 call.run(operation);
+                failures.succeeded(partition, task);
                 written.complete(null);
             } catch (RpcException | RuntimeException error) {
-                written.completeExceptionally(operation.failed(error));
+                written.completeExceptionally(operation.failed(failures.failed(partition, task, error)));
             }
         }
     }

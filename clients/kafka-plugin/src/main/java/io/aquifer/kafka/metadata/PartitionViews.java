@@ -6,6 +6,7 @@ import io.aquifer.kafka.rpc.Endpoints;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ScheduledExecutorService;
 import org.apache.kafka.common.TopicIdPartition;
@@ -24,15 +25,16 @@ final class PartitionViews {
         loads = new LoadQueue(settings.number(Property.LOADS_AT_ONCE));
     }
 
-    /** Starts watching any new partitions, without blocking. */
-    void assign(Set<TopicIdPartition> partitions) {
-        for (TopicIdPartition partition : partitions) {
-            PartitionView view = new PartitionView();
-            PartitionWatch watch = new PartitionWatch(partition, view, connections, () -> begin(partition, view));
-            if (all.putIfAbsent(partition, new Watched(view, watch)) == null) {
-                begin(partition, view);
-            }
+    /** The partition's view, without blocking. A new one starts to load when {@code after} completes. */
+    PartitionView assign(TopicIdPartition partition, CompletableFuture<Void> after) {
+        PartitionView view = new PartitionView();
+        PartitionWatch watch = new PartitionWatch(partition, view, connections, () -> begin(partition, view));
+        Watched known = all.putIfAbsent(partition, new Watched(view, watch));
+        if (known != null) {
+            return known.view();
         }
+        after.thenRun(() -> begin(partition, view));
+        return view;
     }
 
     /** Stops watching partitions, without blocking. */

@@ -8,7 +8,9 @@ import java.io.InputStream;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
+import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager;
@@ -16,7 +18,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
-/** The RemoteStorageManager that a cluster used before Aquifer. It fetches and deletes, and is never given a copy. */
+/** The RemoteStorageManager that a cluster used before Aquifer. It fetches and deletes its segments, and copies only on request. */
 public final class PreviousManager implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(PreviousManager.class);
 
@@ -53,6 +55,13 @@ public final class PreviousManager implements AutoCloseable {
                         + "; check the name, " + Property.PREVIOUS_CLASS_PATH.key() + " and its settings");
             }
         });
+    }
+
+    /** Copies a segment. */
+    public Optional<CustomMetadata> copy(RemoteLogSegmentMetadata metadata, LogSegmentData data) throws RemoteStorageException {
+        try (Scope scope = enter()) {
+            return manager.copyLogSegmentData(metadata, data);
+        }
     }
 
     /** Opens a segment; a null end means the end of the segment. */

@@ -1,5 +1,6 @@
 package io.aquifer.kafka.rpc;
 
+import com.google.common.collect.ImmutableList;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.telemetry.Operation;
@@ -14,6 +15,7 @@ import io.grpc.stub.MetadataUtils;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
@@ -30,9 +32,18 @@ public final class Caller {
 
     /** A caller of endpoints. */
     public Caller(Endpoints endpoints, Settings settings) {
+        this(endpoints, RetryPolicy.of(settings), settings.duration(Property.DEADLINE_MS));
+    }
+
+    private Caller(Endpoints endpoints, RetryPolicy policy, Duration deadline) {
         this.endpoints = endpoints;
-        this.policy = RetryPolicy.of(settings);
-        this.deadline = settings.duration(Property.DEADLINE_MS);
+        this.policy = policy;
+        this.deadline = deadline;
+    }
+
+    /** The same caller with another deadline in place of {@code aquifer.deadline.ms}. */
+    public Caller within(Duration other) {
+        return new Caller(endpoints, policy, other);
     }
 
     /**
@@ -54,6 +65,12 @@ public final class Caller {
     public <Q, A> A unary(Operation operation, String affinity, MethodDescriptor<Q, A> method, Q request) throws RpcException {
         Attempt<A> attempt = (channel, options) -> ClientCalls.blockingUnaryCall(channel, method, options, request);
         return call(operation, affinity, deadline, attempt);
+    }
+
+    /** Like {@link #unary}, for a method that streams its responses. */
+    public <Q, A> List<A> all(Operation operation, MethodDescriptor<Q, A> method, Q request) throws RpcException {
+        return call(operation, null, deadline, (channel, options) ->
+                ImmutableList.copyOf(ClientCalls.blockingServerStreamingCall(channel, method, options, request)));
     }
 
     /** Like {@link #unary}, for a call that a read waits for: an interrupt starts its {@link InterruptGrace}. */

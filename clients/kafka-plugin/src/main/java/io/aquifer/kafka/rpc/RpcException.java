@@ -15,6 +15,7 @@ public final class RpcException extends Exception {
     private static final long serialVersionUID = 1L;
     private static final String DOMAIN = "aquifer";
     private static final String PEER_UNAVAILABLE = "PEER_UNAVAILABLE";
+    private static final String CLUSTER_MISMATCH = "CLUSTER_MISMATCH";
 
     private final Code code;
     private final String reason;
@@ -69,6 +70,11 @@ public final class RpcException extends Exception {
         return new RpcException(Code.DATA_LOSS, "CHECKSUM_MISMATCH", complaint, null, null);
     }
 
+    /** The topic is another cluster's. */
+    public static RpcException ofAnotherCluster(String text) {
+        return new RpcException(Code.FAILED_PRECONDITION, CLUSTER_MISMATCH, text, null, null);
+    }
+
     /** The overall deadline expired; the last failure is the cause. */
     static RpcException outOfTime(Throwable last) {
         return new RpcException(Code.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED", "no time was left for another attempt", null, last);
@@ -102,6 +108,11 @@ public final class RpcException extends Exception {
     /** Whether the endpoint was unreachable, as opposed to returning an error. */
     public boolean isEndpointDown() {
         return reason.equals(PEER_UNAVAILABLE) || reason.equals("NOT_READY");
+    }
+
+    /** Whether it was made by {@link #ofAnotherCluster}. */
+    public boolean isOfAnotherCluster() {
+        return reason.equals(CLUSTER_MISMATCH) && getCause() == null;
     }
 
     /** Whether the service refused before it did anything. */

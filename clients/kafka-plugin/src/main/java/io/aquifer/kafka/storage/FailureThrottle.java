@@ -7,6 +7,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.function.UnaryOperator;
 
 /**
  * Keeps failures from becoming a hot loop or a log flood. Kafka logs each with its stack trace and responds at once, and consumers fetch
@@ -44,14 +45,14 @@ public final class FailureThrottle {
     }
 
     /** Applies {@link #delay} to failures in the middle of a stream, such as a corrupt chunk. */
-    public InputStream wrap(long startNanos, InputStream stream) {
+    public InputStream wrap(long startNanos, InputStream stream, UnaryOperator<IOException> record) {
         return new FilterInputStream(stream) {
             @Override
             public int read(byte[] target, int offset, int length) throws IOException {
                 try {
                     return in.read(target, offset, length);
                 } catch (IOException error) {
-                    throw delay(startNanos, error);
+                    throw delay(startNanos, record.apply(error));
                 }
             }
         };

@@ -3,9 +3,13 @@ package io.aquifer.kafka.telemetry;
 import io.aquifer.kafka.config.Settings;
 import io.opentelemetry.api.OpenTelemetry;
 import io.opentelemetry.api.trace.Span;
+import io.opentelemetry.api.trace.SpanContext;
 import io.opentelemetry.api.trace.SpanKind;
+import io.opentelemetry.api.trace.TraceFlags;
+import io.opentelemetry.api.trace.TraceState;
 import io.opentelemetry.api.trace.Tracer;
 import io.opentelemetry.sdk.OpenTelemetrySdk;
+import io.opentelemetry.sdk.trace.IdGenerator;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -26,22 +30,32 @@ public final class Telemetry implements AutoCloseable {
 
     /** Creates telemetry from the settings; it connects on the first export. */
     public Telemetry(Settings settings, String managerName) {
+        this(settings, managerName, null);
+    }
+
+    /** The same, with an object for {@link JmxBean#shared}. */
+    public Telemetry(Settings settings, String managerName, Object shared) {
         openTelemetry = SdkFactory.create(settings, SCOPE);
         tracer = openTelemetry.getTracer(SCOPE);
         brokerId = settings.brokerId();
-        jmx = JmxBean.register(managerName, settings.brokerId(), this::snapshot);
+        jmx = JmxBean.register(managerName, settings.brokerId(), this::snapshot, shared);
     }
 
     /** Begins an operation; Kafka's segment or partition goes into the span. */
     public Operation begin(String name, String subject) {
-        OperationMetrics metrics = operations.computeIfAbsent(
-                name, key -> new OperationMetrics(key, openTelemetry.getMeter(SCOPE)));
         Span span = tracer.spanBuilder("kafka-plugin/" + name)
                 .setSpanKind(SpanKind.CLIENT)
                 .setAttribute("aquifer.broker", brokerId)
                 .setAttribute("aquifer.subject", subject)
                 .startSpan();
-        return new Operation(metrics, span);
+        return new Operation(metrics(name), span);
+    }
+
+    /** Begins an operation that an idle broker repeats. It is counted, but neither the plugin nor the service traces it. */
+    public Operation routine(String name) {
+        IdGenerator ids = IdGenerator.random();
+        SpanContext unsampled = SpanContext.create(ids.generateTraceId(), ids.generateSpanId(), TraceFlags.getDefault(), TraceState.getDefault());
+        return new Operation(metrics(name), Span.wrap(unsampled));
     }
 
     /** Registers a gauge in JMX and, when configured, over OTLP as {@code aquifer.kafka.<name>}. */
@@ -58,6 +72,10 @@ public final class Telemetry implements AutoCloseable {
         if (openTelemetry instanceof OpenTelemetrySdk sdk) {
             sdk.shutdown().join(FLUSH_S, TimeUnit.SECONDS);
         }
+    }
+
+    private OperationMetrics metrics(String name) {
+        return operations.computeIfAbsent(name, key -> new OperationMetrics(key, openTelemetry.getMeter(SCOPE)));
     }
 
     private Map<String, Long> snapshot() {

@@ -1,0 +1,105 @@
+package io.aquifer.kafka.broker;
+
+import java.lang.reflect.Constructor;
+import java.lang.reflect.Method;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.OptionalLong;
+import org.apache.kafka.common.TopicPartition;
+import org.slf4j.LoggerFactory;
+
+/**
+ * The broker's own metrics, which tell what Kafka's plugin interfaces do not. The registry is read directly, because
+ * {@code metrics.jmx.exclude} can hide them from JMX. Outside a broker there are none.
+ */
+public final class KafkaMetrics {
+    private static final long RUNNING = 3;
+    private static final long UNKNOWN = 127;
+    private static final Optional<Registry> REGISTRY = Registry.find();
+
+    private KafkaMetrics() {
+    }
+
+    /** Whether the broker is still applying the cluster's metadata for the first time. */
+    public static boolean isStarting() {
+        return state() < RUNNING || state() == UNKNOWN;
+    }
+
+    /** Whether the broker has caught up with the cluster's metadata, and is not shutting down. */
+    public static boolean isRunning() {
+        return state() == RUNNING;
+    }
+
+    /** A gauge of a local log, such as {@code LogEndOffset}. */
+    public static OptionalLong ofLog(String name, TopicPartition partition) {
+        return ofPartition("kafka.log:type=Log,name=" + name, partition);
+    }
+
+    /** The offsets from the last stable one to the high watermark. */
+    public static long unstableOffsets(TopicPartition partition) {
+        return ofPartition("kafka.cluster:type=Partition,name=LastStableOffsetLag", partition).orElse(0);
+    }
+
+    /** The failed runs of a topic's copy tasks, including those that never reached a plugin. */
+    public static long copyErrors(String topic) {
+        return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
+    }
+
+    /** The JMX names that contain a text. */
+    static List<String> names(String part) {
+        return REGISTRY.stream().flatMap(each -> each.metrics().keySet().stream()).map(Object::toString)
+                .filter(each -> each.contains(part)).toList();
+    }
+
+    /** The value of a gauge or the count of a meter, by its JMX name. */
+    static OptionalLong value(String name) {
+        return REGISTRY.map(each -> each.value(name)).orElse(OptionalLong.empty());
+    }
+
+    private static long state() {
+        return value("kafka.server:type=KafkaServer,name=BrokerState").orElse(RUNNING);
+    }
+
+    private static OptionalLong ofPartition(String prefix, TopicPartition partition) {
+        String topic = ",topic=" + partition.topic();
+        String number = ",partition=" + partition.partition();
+        OptionalLong found = value(prefix + topic + number);
+        // Some releases do not fix the order of the tags.
+        return found.isPresent() ? found : value(prefix + number + topic);
+    }
+
+    /** Yammer's registry, whose classes are not part of the plugin API. */
+    private record Registry(Map<?, ?> metrics, Constructor<?> key, Method gauge, Method meter) {
+        static Optional<Registry> find() {
+            try {
+                Object registry = Class.forName("org.apache.kafka.server.metrics.KafkaYammerMetrics").getMethod("defaultRegistry").invoke(null);
+                return Optional.of(new Registry(
+                        (Map<?, ?>) registry.getClass().getMethod("allMetrics").invoke(registry),
+                        type("MetricName").getConstructor(String.class, String.class, String.class, String.class, String.class),
+                        type("Gauge").getMethod("value"),
+                        type("Metered").getMethod("count")));
+            } catch (ReflectiveOperationException | LinkageError error) {
+                LoggerFactory.getLogger(KafkaMetrics.class).warn("The broker's metrics cannot be read ({}), so only partitions in"
+                        + " the first log directory can be tiered; use a supported Kafka release", error.toString());
+                return Optional.empty();
+            }
+        }
+
+        OptionalLong value(String name) {
+            try {
+                // Keys are equal if their JMX names are.
+                Object metric = metrics.get(key.newInstance("", "", "", null, name));
+                Method read = gauge.getDeclaringClass().isInstance(metric) ? gauge : meter;
+                return metric != null && read.invoke(metric) instanceof Number number ? OptionalLong.of(number.longValue()) : OptionalLong.empty();
+            } catch (ReflectiveOperationException error) {
+                // The gauge of a log fails while Kafka closes it.
+                return OptionalLong.empty();
+            }
+        }
+
+        private static Class<?> type(String name) throws ClassNotFoundException {
+            return Class.forName("com.yammer.metrics.core." + name);
+        }
+    }
+}

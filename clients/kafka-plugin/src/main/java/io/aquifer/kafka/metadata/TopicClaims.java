@@ -1,0 +1,66 @@
+package io.aquifer.kafka.metadata;
+
+import aquifer.metadata.v1.KafkaClusterServiceGrpc;
+import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ClaimKafkaTopicsRequest;
+import io.aquifer.kafka.rpc.Caller;
+import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.telemetry.Operation;
+import io.grpc.Status.Code;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import org.apache.kafka.common.TopicIdPartition;
+import org.apache.kafka.common.Uuid;
+
+/** Keeps a copy of a cluster, which has its topic ids under another cluster id, from changing the original's segments. Thread-safe. */
+final class TopicClaims {
+    private final Caller caller;
+    private final Optional<String> clusterId;
+    private final Map<Uuid, String> owners = new ConcurrentHashMap<>();
+
+    TopicClaims(Caller caller, Optional<String> clusterId) {
+        this.caller = caller;
+        this.clusterId = clusterId;
+    }
+
+    /** Returns if the partition's topic is this cluster's. Asks the service the first time. */
+    void require(Operation operation, TopicIdPartition partition) throws RpcException {
+        if (clusterId.isEmpty()) {
+            return;
+        }
+        String owner = owners.get(partition.topicId());
+        if (owner == null) {
+            owner = claim(operation, caller, Set.of(partition.topicId())).get(partition.topicId());
+        }
+        if (!owner.equals(clusterId.get())) {
+            throw RpcException.ofAnotherCluster("topic " + partition.topic() + " belongs to cluster " + owner + "; see `aquifer status`");
+        }
+    }
+
+    /** Claims all topics of the broker again, since the database may have been replaced, or an owner forgotten. */
+    void renew(Operation operation, Caller hurried, Set<Uuid> topicIds) throws RpcException {
+        owners.keySet().retainAll(topicIds);
+        if (!topicIds.isEmpty()) {
+            claim(operation, hurried, topicIds);
+        }
+    }
+
+    private Map<Uuid, String> claim(Operation operation, Caller through, Set<Uuid> topicIds) throws RpcException {
+        String own = clusterId.orElseThrow();
+        var request = ClaimKafkaTopicsRequest.newBuilder().setClusterId(own).addAllTopicIds(topicIds.stream().map(Uuid::toString).toList());
+        Map<Uuid, String> found = new ConcurrentHashMap<>();
+        try {
+            Map<String, String> others = through.unary(operation, null, KafkaClusterServiceGrpc.getClaimKafkaTopicsMethod(), request.build())
+                    .getOtherOwnersMap();
+            topicIds.forEach(each -> found.put(each, others.getOrDefault(each.toString(), own)));
+        } catch (RpcException error) {
+            if (error.code() != Code.UNIMPLEMENTED) {
+                throw error;
+            }
+            topicIds.forEach(each -> found.put(each, owners.getOrDefault(each, own)));
+        }
+        owners.putAll(found);
+        return found;
+    }
+}

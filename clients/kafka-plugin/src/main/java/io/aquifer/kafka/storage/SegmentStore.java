@@ -1,0 +1,213 @@
+package io.aquifer.kafka.storage;
+
+import static aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask.KAFKA_TASK_COPY;
+import static aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask.KAFKA_TASK_EXPIRATION;
+import static aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaTask.KAFKA_TASK_READ;
+
+import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
+import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
+import com.google.common.base.Throwables;
+import io.aquifer.kafka.background.Prefetcher;
+import io.aquifer.kafka.config.Property;
+import io.aquifer.kafka.config.Settings;
+import io.aquifer.kafka.convert.StorageErrors;
+import io.aquifer.kafka.previous.PreviousManager;
+import io.aquifer.kafka.previous.SegmentOwners;
+import io.aquifer.kafka.rpc.InterruptGrace;
+import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.telemetry.Failures;
+import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Telemetry;
+import io.grpc.Status.Code;
+import java.io.ByteArrayInputStream;
+import java.io.InputStream;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.Callable;
+import org.apache.kafka.common.TopicIdPartition;
+import org.apache.kafka.server.log.remote.storage.LogSegmentData;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
+import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
+import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType;
+
+/** The segments of the storage service and of a previous manager, as one store. Thread-safe. */
+public final class SegmentStore implements StorageLink, AutoCloseable {
+    private static final Duration FOREGROUND_WAIT = Duration.ofSeconds(2);
+    /** Shorter, because a fetcher may start many replicas in a row, and retries by itself. */
+    private static final Duration REPLICA_WAIT = Duration.ofMillis(500);
+
+    private final StorageClient client;
+    private final Telemetry telemetry;
+    private final Optional<PreviousManager> previous;
+    private final boolean copiesToPrevious;
+    private final SegmentOwners owners;
+    private final FailureThrottle throttle = new FailureThrottle();
+    private final Failures failures = new Failures();
+    private final Prefetcher prefetcher = new Prefetcher();
+
+    /** Starts connecting, and owns the previous manager from then on. */
+    public SegmentStore(Settings settings, Optional<PreviousManager> previous) {
+        this.previous = previous;
+        copiesToPrevious = settings.flag(Property.PREVIOUS_COPY);
+        client = new StorageClient(settings);
+        owners = new SegmentOwners(client);
+        telemetry = new Telemetry(settings, MANAGER, this);
+        client.showIn(telemetry);
+        client.connect();
+    }
+
+    /** The storage manager's traces and metrics. */
+    public Telemetry telemetry() {
+        return telemetry;
+    }
+
+    /** Copies the segment; when it returns, the data is readable. */
+    public Optional<CustomMetadata> copy(RemoteLogSegmentMetadata segment, LogSegmentData data) throws RemoteStorageException {
+        try (Operation operation = begin("copy", segment)) {
+            try {
+                Optional<CustomMetadata> custom = copiesToPrevious ? previous.orElseThrow().copy(segment, data) : copy(operation, segment, data);
+                failures.succeeded(segment.topicIdPartition(), KAFKA_TASK_COPY);
+                return custom;
+            } catch (Exception error) {
+                RemoteStorageException failure = operation.failed(StorageErrors.of("copying " + segment.remoteLogSegmentId(), error));
+                throw throttle.shorten(failures.failed(segment.topicIdPartition(), KAFKA_TASK_COPY, failure));
+            }
+        }
+    }
+
+    /** Opens the segment; a null end means the end of the segment. */
+    public InputStream fetch(RemoteLogSegmentMetadata segment, int start, Long endInclusive) throws RemoteStorageException {
+        Operation operation = begin("fetch", segment);
+        long startNanos = System.nanoTime();
+        try {
+            Optional<PreviousManager> owner = previousFor(operation, segment, true);
+            InputStream stream = owner.isEmpty()
+                    ? InterruptGrace.finished(client.fetch(operation, segment, start, endInclusive))
+                    : owner.get().fetch(segment, start, endInclusive);
+            if (owner.isPresent()) {
+                operation.close();
+            }
+            return throttle.wrap(startNanos, stream, error -> readFailed(segment, error));
+        } catch (Exception error) {
+            try (operation) {
+                throw throttle.delay(startNanos, operation.failed(readFailed(segment, StorageErrors.of(
+                        "fetching " + segment.remoteLogSegmentId() + " from position " + start, error))));
+            }
+        }
+    }
+
+    /** Like {@link #fetch}, for a thread that must not wait long. */
+    public InputStream fetchPromptly(RemoteLogSegmentMetadata segment, int start, Long endInclusive) {
+        long end = Math.min(segment.segmentSizeInBytes(), endInclusive == null ? Long.MAX_VALUE : endInclusive + 1);
+        return new PrefetchedStream((first, last) ->
+                prefetched("range " + first + "-" + last, segment, FOREGROUND_WAIT, () -> fetch(segment, first, (long) last)), start, end);
+    }
+
+    /** Reads a whole index. */
+    public InputStream fetchIndex(RemoteLogSegmentMetadata segment, IndexType type) throws RemoteStorageException {
+        try (Operation operation = begin("fetchIndex", segment)) {
+            operation.reading(type.name());
+            long startNanos = System.nanoTime();
+            try {
+                Optional<PreviousManager> owner = previousFor(operation, segment, true);
+                return owner.isPresent()
+                        ? owner.get().fetchIndex(segment, type)
+                        : InterruptGrace.finished(new ByteArrayInputStream(client.fetchIndex(operation, segment, type)));
+            } catch (Exception error) {
+                RemoteStorageException failure = operation.failed(StorageErrors.of(
+                        "fetching the " + type + " index of " + segment.remoteLogSegmentId(), error));
+                boolean isExpected = type == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
+                throw isExpected ? InterruptGrace.finished(failure) : throttle.delay(startNanos, readFailed(segment, failure));
+            }
+        }
+    }
+
+    /** Like {@link #fetchIndex}, for a thread that must not wait long. */
+    public InputStream fetchIndexPromptly(RemoteLogSegmentMetadata segment, IndexType type) throws RemoteStorageException {
+        return new ByteArrayInputStream(prefetchedIndex(segment, type, FOREGROUND_WAIT));
+    }
+
+    @Override
+    public void prepareReplica(RemoteLogSegmentMetadata segment) throws RemoteStorageException {
+        prefetchedIndex(segment, IndexType.LEADER_EPOCH, REPLICA_WAIT);
+        prefetchedIndex(segment, IndexType.PRODUCER_SNAPSHOT, REPLICA_WAIT);
+    }
+
+    @Override
+    public void delete(RemoteLogSegmentMetadata segment) throws RemoteStorageException {
+        try (Operation operation = begin("delete", segment)) {
+            try {
+                Optional<PreviousManager> owner = previousFor(operation, segment, false);
+                // A segment without a manifest may also be a failed copy of ours. The service deletes only its own objects.
+                client.delete(operation, segment);
+                if (owner.isPresent()) {
+                    owner.get().delete(segment);
+                }
+                failures.succeeded(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION);
+            } catch (Exception error) {
+                RemoteStorageException failure = operation.failed(StorageErrors.of("deleting " + segment.remoteLogSegmentId(), error));
+                throw throttle.shorten(failures.failed(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION, failure));
+            }
+        }
+    }
+
+    @Override
+    public byte[] failures(TopicIdPartition partition) {
+        return ReportedReplica.newBuilder().addAllFailures(failures.of(partition)).build().toByteArray();
+    }
+
+    @Override
+    public boolean hasPrevious() {
+        return previous.isPresent();
+    }
+
+    @Override
+    public boolean copiesToPrevious() {
+        return copiesToPrevious;
+    }
+
+    /** Closes all connections; calls in flight fail. */
+    @Override
+    public void close() {
+        prefetcher.close();
+        client.close();
+        previous.ifPresent(PreviousManager::close);
+        telemetry.close();
+    }
+
+    private Optional<CustomMetadata> copy(Operation operation, RemoteLogSegmentMetadata segment, LogSegmentData data) throws Exception {
+        CopyLogSegmentDataResponse answer = client.copy(operation, segment, data);
+        return answer.hasCustomMetadata() ? Optional.of(new CustomMetadata(answer.getCustomMetadata().toByteArray())) : Optional.empty();
+    }
+
+    private byte[] prefetchedIndex(RemoteLogSegmentMetadata segment, IndexType type, Duration wait) throws RemoteStorageException {
+        return prefetched(type + " index", segment, wait, () -> fetchIndex(segment, type));
+    }
+
+    private byte[] prefetched(String part, RemoteLogSegmentMetadata segment, Duration wait, Callable<InputStream> open)
+            throws RemoteStorageException {
+        return prefetcher.get("The " + part + " of " + segment.remoteLogSegmentId(), wait, () -> {
+            try (InputStream stream = open.call()) {
+                return stream.readAllBytes();
+            }
+        });
+    }
+
+    /** The previous manager, if there is one and the segment is not Aquifer's. */
+    private Optional<PreviousManager> previousFor(Operation operation, RemoteLogSegmentMetadata segment, boolean isForRead) throws RpcException {
+        return previous.isEmpty() || owners.isOurs(operation, segment, isForRead) ? Optional.empty() : previous;
+    }
+
+    /** Records a missing or corrupt object. An outage shows in the service's own health. */
+    private <E extends Exception> E readFailed(RemoteLogSegmentMetadata segment, E error) {
+        boolean isLost = Throwables.getCausalChain(error).stream().anyMatch(each -> each instanceof RemoteResourceNotFoundException
+                || each instanceof RpcException rpc && (rpc.isNotFound() || rpc.code() == Code.DATA_LOSS));
+        return isLost ? failures.failed(segment.topicIdPartition(), KAFKA_TASK_READ, error, segment.endOffset()) : error;
+    }
+
+    private Operation begin(String name, RemoteLogSegmentMetadata segment) {
+        return telemetry.begin(name, segment.remoteLogSegmentId().toString());
+    }
+}
