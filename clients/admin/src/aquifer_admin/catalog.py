@@ -25,6 +25,7 @@ COMMANDS: Final = {
     "groups": "List and describe groups, and reset their offsets.",
     "transactions": "End the hanging transactions that `aquifer status` reports.",
     "brokers": "List brokers with their load, and retire them.",
+    "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
     "store": "Check, adopt or share the object store.",
     "access": "Confirm restored ACLs and SCRAM users.",
     "keys": "Find and retire encryption keys.",

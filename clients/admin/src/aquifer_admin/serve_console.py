@@ -7,6 +7,7 @@ import typer
 from aquifer_rpc.settings import TelemetrySettings
 
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
+from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Report, emit
@@ -22,7 +23,7 @@ from aquifer_admin.web.settings import (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "console")(console)
+    command(app, "console", asks_kafka=True)(console)
 
 
 async def console(
@@ -74,6 +75,9 @@ async def console(
         collector=str(parse_address("--collector", collector)) if collector else None,
         trace_viewer=parse_viewer(trace_viewer) if trace_viewer else None,
     )
+    kafka = session.options.kafka
+    # A mistake in these is reported now, and not on every page.
+    ClientSettings.read(kafka.bootstrap, kafka.command_config, kafka.properties)
     if session.options.tls is not None and session.options.token_file is None:
         raise typer.BadParameter(
             "with TLS the console needs --token-file with a viewer's token; visitors sign in with one too"

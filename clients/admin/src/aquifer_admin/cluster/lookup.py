@@ -17,6 +17,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 
+from aquifer_admin.cluster.reports import read_reports
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import is_unsupported
@@ -47,18 +48,21 @@ async def find_topic(
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
-        InvalidRequestError: `topic_id` is not its id, or is missing although another cluster uses the name too.
+        InvalidRequestError: only Apache Kafka has the name; or `topic_id` is not its id, or is missing although another cluster uses the name too.
     """
-    topic = topic_in(snapshot or await peer.snapshot(), name)
+    snapshot = snapshot or await peer.snapshot()
+    if all(each.name != name for each in snapshot.topics) and await _reported_ids(peer, name):
+        raise InvalidRequestError(
+            f"topic {name!r} is Apache Kafka's, and this command applies only to broker nodes; use Kafka's own tools"
+        )
+    topic = topic_in(snapshot, name)
     if topic_id is None:
         remote = await read_remote_partitions(peer, name)
-        others = {each.partition.topic_id for each in remote if each.has_segments} - {
-            topic.topic_id
-        }
-        if others:
+        others = {each.partition.topic_id for each in remote if each.has_segments}
+        if others := (others | await _reported_ids(peer, name)) - {topic.topic_id}:
             raise InvalidRequestError(
                 f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and {', '.join(sorted(others))}"
-                f" elsewhere; this command applies only to the first, so add --topic-id={topic.topic_id}"
+                f" elsewhere; for the first, add --topic-id={topic.topic_id}"
             )
     elif topic_id != topic.topic_id:
         raise InvalidRequestError(
@@ -66,6 +70,16 @@ async def find_topic(
             " manage topics of Apache Kafka with Kafka's tools"
         )
     return topic
+
+
+async def _reported_ids(peer: Metadata, name: str) -> set[str]:
+    topics = (topic for each in await read_reports(peer) for topic in each.report.topics)
+    return {each.topic_id for each in topics if each.name == name}
+
+
+async def serves_only_apache_kafka(peer: Metadata) -> bool:
+    """Whether brokers of Apache Kafka have reported, and no broker node has ever registered."""
+    return bool(await read_reports(peer)) and not has_broker_nodes(await peer.snapshot())
 
 
 async def require_unambiguous(peer: Metadata, name: str, topic_id: str | None) -> None:

@@ -16,7 +16,7 @@ from aquifer_core.config.topic import (
 )
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.amounts import as_bytes, as_duration
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word
 
 from aquifer_admin.services.metadata import Metadata
 
@@ -113,7 +113,7 @@ class Retention:
         changes["segment.ms"] = min(self["segment.ms"], ADVISED_LOCAL_MS)
         return {key: value for key, value in changes.items() if value != self[key]}
 
-    def advice(self, topic: str) -> str | None:
+    def advice(self, topic: str, *, is_apache_kafka: bool = False) -> str | None:
         """One line on how to free the topic's disks, or on why tiering cannot; None if it does already."""
         if not self.keeps_all_on_disk:
             return None
@@ -129,12 +129,20 @@ class Retention:
         changes = self.changes_to_tier()
         if self.changed(changes).keeps_all_on_disk:
             return f"{fact}. It keeps them for an hour or less, so tiering can free little."
+        if is_apache_kafka:
+            return f"{fact}. To free them, run {kafka_configs_command(topic, changes)}."
         options = " ".join(f"--set {key}={_text(value)}" for key, value in changes.items())
         return f"{fact}. To free them, run `aquifer topics alter {shell_arguments(topic, options=options)}`."
 
     def _local(self, key: str) -> float:
         value = self[f"local.{key}"]
         return _bound(self[key] if value == _SAME_AS_TOTAL else value)
+
+
+def kafka_configs_command(topic: str, changes: Mapping[str, object]) -> str:
+    """The command that changes a topic of Apache Kafka, between backticks."""
+    configs = ",".join(f"{key}={str(value).lower()}" for key, value in changes.items())
+    return f"`kafka-configs.sh --bootstrap-server HOST:PORT --alter --topic {shell_word(topic)} --add-config {configs}`"
 
 
 def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Retention:

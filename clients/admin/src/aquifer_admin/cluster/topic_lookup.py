@@ -2,8 +2,10 @@
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_rpc.kafka_reports import replicas_of
 
 from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, topic_in
+from aquifer_admin.cluster.reports import read_reports
 from aquifer_admin.services.connection import Session
 
 # A listing reads every manifest.
@@ -22,6 +24,13 @@ async def locate_partitions(
     snapshot = await peer.snapshot()
     found = [where for topic in snapshot.topics for where in partitions_of(topic)]
     found += [each.partition for each in await read_remote_partitions(peer, name or "")]
+    found += [
+        partition_pb2.TopicIdPartition(
+            topic_id=each.topic.topic_id, topic=each.topic.name, partition=each.state.partition
+        )
+        for broker in await read_reports(peer)
+        for each in replicas_of(broker)
+    ]
     found = [where for where in found if name in (None, where.topic)]
     if name is not None and not found:
         found = await _stored_partitions(session, name) or partitions_of(topic_in(snapshot, name))

@@ -11,7 +11,7 @@ from aquifer_admin.terminal.render import Report
 app = typer.Typer(help="Confirm restored ACLs and SCRAM users.", no_args_is_help=True)
 
 
-@command(app, "confirm")
+@command(app, "confirm", nodes_only=True)
 async def confirm(
     session: Session,
     write: Annotated[

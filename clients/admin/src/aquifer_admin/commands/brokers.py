@@ -7,15 +7,17 @@ from typing import Annotated
 import typer
 from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads, read_broker_loads
 from aquifer_admin.moves.retirement import drain_brokers, keep_brokers, remove_broker
+from aquifer_admin.output.documents import kafka_fields
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.move_options import Apply, NoWait, Throttle
 from aquifer_admin.terminal.move_reports import cancellation_report, moves_report, progress_of_moves
-from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
 
 app = typer.Typer(help="List brokers with their load, and retire them.", no_args_is_help=True)
 
@@ -30,17 +32,27 @@ _BROKER = (
     Column(key="homes", header="HOMES", justify="right"),
     Column(key="log_bytes", header="LOG BYTES", show=as_bytes, justify="right"),
 )
+_OF_KAFKA = tuple(each for each in _BROKER if each.key not in ("stateless", "homes"))
 
 
-@command(app, "list")
+@command(app, "list", asks_kafka=True)
 async def list_brokers(session: Session) -> Report:
     """List the brokers by rack, with their replicas, leaders, coordinated partitions and bytes."""
     snapshot = await session.metadata.snapshot()
     rows = list(map(asdict, await read_broker_loads(session, snapshot)))
-    return Report(document={"brokers": rows}, body=table("Brokers", _BROKER, rows))
+    apache = await read_apache(session, snapshot)
+    parts = [table("Brokers", _BROKER, rows)] if rows or not apache.clusters else []
+    for cluster in (each for each in apache.clusters if each.brokers):
+        own = [
+            asdict(each) | kafka_fields(cluster.cluster_id) for each in apache_broker_loads(cluster)
+        ]
+        parts.append(table(f"Brokers of Apache Kafka cluster {cluster.cluster_id}", _OF_KAFKA, own))
+        rows = [*rows, *own]
+    body = stacked(*parts or ["Brokers: none"])
+    return with_notices(Report(document={"brokers": rows}, body=body), apache.notices)
 
 
-@command(app, "drain")
+@command(app, "drain", kafka_tool="kafka-reassign-partitions.sh")
 async def drain(
     session: Session,
     broker_ids: Annotated[
@@ -74,7 +86,11 @@ async def drain(
     return moves_report(found.proposal, found.outcome, *_next_steps(found.brokers))
 
 
-@command(app, "remove")
+@command(
+    app,
+    "remove",
+    kafka_tool="kafka-cluster.sh unregister, and then `aquifer kafka forget CLUSTER BROKER`",
+)
 async def remove(
     session: Session,
     broker_id: Annotated[

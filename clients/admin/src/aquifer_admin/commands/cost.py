@@ -76,7 +76,7 @@ _COSTS: Final = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "cost")(cost)
+    command(app, "cost", asks_kafka=True)(cost)
 
 
 async def cost(
@@ -154,8 +154,8 @@ def _advice(costs: Costs) -> list[str]:
     for each in costs.topics:
         topic, priced = each.extents, each.estimate
         saves = priced and priced.tiered and priced.tiered.total_cost < priced.current.total_cost
-        if not topic.is_apache_kafka and (saves or topic.kind is Kind.TIERED):
-            texts.append(topic.retention.advice(topic.name))
+        if saves or topic.kind is Kind.TIERED:
+            texts.append(topic.advice)
     return list(filter(None, texts))[:_MOST_ADVISED]
 
 
@@ -166,6 +166,7 @@ def _document(priced: TopicCost) -> Document:
         "topic_id": topic.topic_id,
         "kind": topic.kind.value,
         "apache_kafka": topic.is_apache_kafka,
+        **({"cluster_id": topic.of_kafka.cluster_id} if topic.of_kafka else {}),
         "measured": _measured(priced),
         "estimated": priced.estimate and _estimated(priced.estimate),
         "no_estimate": priced.no_estimate and priced.no_estimate.value,
@@ -211,7 +212,10 @@ def _rounded(amount: float | None) -> float | None:
 
 
 def _name(priced: TopicCost) -> str:
-    return priced.extents.name + " (Apache Kafka)" * priced.extents.is_apache_kafka
+    topic = priced.extents
+    if topic.of_kafka is not None:
+        return f"{topic.name} (Apache Kafka {topic.of_kafka.cluster_id[:6]})"
+    return topic.name + " (Apache Kafka)" * topic.is_apache_kafka
 
 
 def _row(name: str, estimate: Estimate) -> Document:

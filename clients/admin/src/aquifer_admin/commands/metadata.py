@@ -141,7 +141,7 @@ async def rebuild(
     return _report(outcome, applied=write)
 
 
-@command(app, "confirm")
+@command(app, "confirm", nodes_only=True)
 async def confirm(
     session: Session,
     topic: Annotated[str | None, typer.Option("--topic", help="Only this topic.")] = None,

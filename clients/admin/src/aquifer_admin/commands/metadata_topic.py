@@ -89,7 +89,9 @@ async def import_topic(
         report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
         return with_audit(report, await audit_database(metadata, "") if write else [])
     with progress_by_count() as bars:
-        imported = await import_segments(metadata, kafka, topic, as_bars(bars), write=write)
+        imported = await import_segments(
+            metadata, kafka, topic, as_bars(bars), write=write, storage=session.storage
+        )
     report = _report("import", _rows(imported.moves), written=write, refused=imported.refused)
     return with_audit(report, await audit_database(metadata, topic or "") if write else [])
 

@@ -1,20 +1,27 @@
 """`aquifer partitions`: offsets, lag and tiering tasks of partitions."""
 
+from contextlib import suppress
 from enum import StrEnum
 from typing import Annotated
 
 import typer
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
+from aquifer_core.errors import AquiferError
 from aquifer_core.text.amounts import as_bytes, as_duration
 
-from aquifer_admin.cluster.lookup import find_partition
+from aquifer_admin.apache.lookup import find_apache_topic, logs_of
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.states import state_of, tiered_logs
+from aquifer_admin.apache.view import ApacheLog, ApacheTopic
+from aquifer_admin.cluster.lookup import find_partition, has_broker_nodes, in_parallel
 from aquifer_admin.cluster.managed import find_manager, read_partitions
 from aquifer_admin.commands import pauses
+from aquifer_admin.health.processes import probe_service
 from aquifer_admin.output import documents
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import TopicIdOption, command
-from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
 from aquifer_admin.terminal.units import seconds
 
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
@@ -58,6 +65,7 @@ _DESCRIBED = (
     Column(key="copied_bytes", header="COPIED BYTES", show=as_bytes),
     Column(key="deleted_segments", header="DELETED SEGMENTS"),
 )
+_CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _TASK = (
     Column(key="task", header="TASK"),
     Column(key="running", header="RUNNING"),
@@ -94,22 +102,60 @@ TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the
 PartitionArgument = Annotated[int, typer.Argument(metavar="PARTITION", min=0, max=MAX_INT32)]
 
 
-@command(app, "list")
+@command(app, "list", asks_kafka=True)
 async def list_partitions(
     session: Session,
     topic: Annotated[str | None, typer.Option("--topic", help="Only this topic.")] = None,
 ) -> Report:
-    """List the partitions registered with the managers."""
-    rows = [
+    """List the tiered partitions with their offsets and lag."""
+    try:
+        snapshot = await session.metadata.snapshot()
+        apache = await read_apache(session, snapshot, topic or None)
+    except AquiferError as error:
+        # The managers answer during an outage of the metadata service.
+        with suppress(AquiferError):
+            return _listing(await _managed_rows(session, topic))
+        raise error from None
+    rows = (
+        await _managed_rows(session, topic)
+        if has_broker_nodes(snapshot) or await _has_manager(session)
+        else []
+    )
+    rows += [_kafka_row(*each) for each in tiered_logs(apache)]
+    return with_notices(_listing(rows), apache.failure_notices)
+
+
+async def _has_manager(session: Session) -> bool:
+    return any(each.is_serving for each in await in_parallel(map(probe_service, session.managers)))
+
+
+async def _managed_rows(session: Session, topic: str | None) -> list[documents.Document]:
+    return [
         documents.partition_state(*each) for each in await read_partitions(session, topic or "")
     ]
-    return Report(
-        document={"partitions": rows},
-        body=table("Partitions", _LISTED, rows),
+
+
+def _listing(rows: list[documents.Document]) -> Report:
+    clusters = {each.get("cluster_id") for each in rows}
+    columns = (*_LISTED, _CLUSTER) if len(clusters) > 1 else _LISTED
+    shown = [{"cluster_id": None} | each for each in rows]
+    return Report(document={"partitions": rows}, body=table("Partitions", columns, shown))
+
+
+def _kafka_row(topic: ApacheTopic, log: ApacheLog) -> documents.Document:
+    """What neither Kafka nor its plugin has told is None."""
+    row = documents.partition_state(*state_of(topic, log)) | documents.kafka_fields(
+        topic.cluster_id
     )
+    unknown = ["manager", "next_run_in_ms", "copied_segments", "copied_bytes", "deleted_segments"]
+    unknown += [each.key for each in _LAG if log.reported is None]
+    unknown += [each.key for each in _OFFSETS if log.offsets is None]
+    unknown += ["leader_broker_id"] * (log.leader < 0) + ["paused"] * (topic.settings is None)
+    tasks = [each | dict.fromkeys(("running", "next_run_in_ms", "runs")) for each in row["tasks"]]
+    return row | dict.fromkeys(unknown) | {"tasks": tasks}
 
 
-@command(app, "describe")
+@command(app, "describe", asks_kafka=True)
 async def describe(
     session: Session,
     topic: TopicArgument,
@@ -117,6 +163,20 @@ async def describe(
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Show one partition with its tasks."""
+    of_kafka, view = await find_apache_topic(
+        session, await session.metadata.snapshot(), topic, topic_id
+    )
+    if of_kafka is not None:
+        row = _kafka_row(of_kafka, logs_of(of_kafka, partition)[0])
+        shown = [
+            each
+            for each in (*_DESCRIBED, _CLUSTER)
+            if row[each.key] is not None and each.key != "leader"
+        ]
+        body = stacked(
+            details("Partition", shown, row), table("Failing tasks", _TASK, row["tasks"])
+        )
+        return with_notices(Report(document={"partition": row}, body=body), view.failure_notices)
     where = await find_partition(session, topic, partition, topic_id)
     peer, state = await find_manager(session, where)
     row = documents.partition_state(state, peer.address)
@@ -128,7 +188,11 @@ async def describe(
     return Report(document={"partition": row}, body=body)
 
 
-@command(app, "run-task")
+@command(
+    app,
+    "run-task",
+    kafka_tool="remote.log.manager.task.interval.ms, since Kafka runs its tasks itself",
+)
 async def run_task(
     session: Session,
     topic: TopicArgument,

@@ -49,9 +49,9 @@ OptionalPartition = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Registers the commands."""
-    command(app, "pause")(pause)
-    command(app, "resume")(resume)
-    command(app, "pauses")(list_pauses)
+    command(app, "pause", kafka_tool="remote.log.copy.disable with kafka-configs.sh")(pause)
+    command(app, "resume", kafka_tool="remote.log.copy.disable with kafka-configs.sh")(resume)
+    command(app, "pauses", nodes_only=True)(list_pauses)
 
 
 async def pause(

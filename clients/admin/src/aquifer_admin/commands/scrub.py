@@ -10,12 +10,14 @@ from aquifer_core.health.audit import accept_command
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.output import documents
-from aquifer_admin.recovery.scrub import Scrubbed, ScrubOptions, scrub_topic
+from aquifer_admin.recovery.scrub import scrub_topic
+from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.segment_reports import other_plugin_text
 from aquifer_admin.terminal.units import seconds
 
 _FINDING = (
@@ -47,7 +49,7 @@ _RUN_TIMEOUT_S = 600.0
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "scrub")(scrub)
+    command(app, "scrub", asks_kafka=True)(scrub)
 
 
 async def scrub(
@@ -113,7 +115,8 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
     ]
     audit = found.audit or []
     remedy = (
-        f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition)}."
+        found.lost_remedy
+        or f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition)}."
         if found.has_loss_to_accept
         else None
     )
@@ -136,6 +139,9 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
         ]
         document["wal_findings"] = wal
         body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))
+    if found.other_plugin_segments:
+        document["other_plugin_segments"] = found.other_plugin_segments
+        body = stacked(body, other_plugin_text(found.other_plugin_segments))
     if errors:
         body = stacked(body, table("Scrub incomplete", _ERROR, errors))
     if gaps:

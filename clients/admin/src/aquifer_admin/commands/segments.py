@@ -1,5 +1,6 @@
 """`aquifer segments`: list, inspect and verify remote segments."""
 
+from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -9,6 +10,7 @@ from aquifer_admin.cluster.lookup import read_segments_of_all
 from aquifer_admin.cluster.topic_lookup import locate_partitions
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_time
+from aquifer_admin.segments.each_segment import is_of_another_plugin
 from aquifer_admin.segments.lookup import (
     FINISHED,
     find_history,
@@ -32,6 +34,7 @@ from aquifer_admin.terminal.render import (
     progress_by_count,
     stacked,
     table,
+    with_notices,
 )
 from aquifer_admin.terminal.segment_reports import rewrapped_report, verified_report, warmed_report
 from aquifer_admin.terminal.units import size_up_to
@@ -139,7 +142,10 @@ async def describe(
         details("Segment", _DESCRIBED, row),
         table("Stored", _STORED, []) if stored is None else details("Stored", _STORED, stored),
     )
-    return Report(document={"segment": row, "stored": stored}, body=body, exit_code=int(missing))
+    report = Report(document={"segment": row, "stored": stored}, body=body)
+    if missing and await is_of_another_plugin(session, metadata):
+        return with_notices(report, ["Another storage plugin wrote this segment."])
+    return replace(report, exit_code=int(missing))
 
 
 @command(app, "history")

@@ -8,8 +8,10 @@ from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 
-from aquifer_admin.health.processes import ServiceState
+from aquifer_admin.apache.view import ApacheCluster
+from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.reader import Health, read_health
+from aquifer_admin.moves.load import apache_broker_loads
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
@@ -17,7 +19,9 @@ from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.move_tables import as_throttle, moving_tables
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
 
-_STATE = Column(key="state", header="STATE", bad=lambda state: state != "serving")
+_STATE = Column(
+    key="state", header="STATE", bad=lambda state: state not in (State.SERVING, State.NOT_NEEDED)
+)
 _SERVICE = (
     Column(key="service", header="SERVICE"),
     Column(key="address", header="ADDRESS"),
@@ -36,6 +40,14 @@ _BROKER = (
         key="log_service_state", header="STATE", bad=lambda state: state not in (None, "serving")
     ),
     Column(key="error", header="ERROR", wraps=True),
+)
+_KAFKA_BROKER = (
+    _BROKER[0],
+    Column(key="state", header="STATE", bad=lambda state: state != "up"),
+    Column(key="address", header="ADDRESS"),
+    Column(key="replicas", header="REPLICAS", justify="right"),
+    Column(key="leaders", header="LEADERS", justify="right"),
+    Column(key="reported_ago_ms", header="LAST REPORT", show=as_duration, justify="right"),
 )
 _COORDINATOR = (_SERVICE[1], Column(key="role", header="ROLE"), _STATE, _SERVICE[-1])
 _SHARD = (
@@ -90,7 +102,7 @@ _PARTITIONS = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "status")(status)
+    command(app, "status", asks_kafka=True)(status)
 
 
 async def status(session: Session) -> Report:
@@ -106,6 +118,9 @@ async def status(session: Session) -> Report:
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": list(map(_service_document, health.services)),
         "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
+        "kafka_clusters": [
+            _cluster_document(each) for each in health.apache.clusters if each.brokers
+        ],
         "coordinators": list(map(asdict, health.journal.coordinators)),
         "shards": list(map(asdict, health.journal.shards)),
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
@@ -117,8 +132,18 @@ async def status(session: Session) -> Report:
         if document["ok"]
         else f"Down: {', '.join(document['down']) or 'see the errors'}."
     )
-    body = stacked(*_tables(health, document), *finding_lines(health.findings), verdict)
+    unasked = health.apache.notices[len(health.apache.failure_notices) :]
+    body = stacked(*_tables(health, document), *unasked, *finding_lines(health.findings), verdict)
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
+
+
+def _cluster_document(cluster: ApacheCluster) -> Document:
+    ages = {each.report.broker_id: each.age_ms for each in cluster.reports}
+    brokers = [
+        asdict(each) | {"reported_ago_ms": ages.get(each.broker_id)}
+        for each in apache_broker_loads(cluster)
+    ]
+    return {"cluster_id": cluster.cluster_id, "asked": cluster.is_asked, "brokers": brokers}
 
 
 def _service_document(service: ServiceState) -> Document:
@@ -147,8 +172,10 @@ def _service_document(service: ServiceState) -> Document:
 
 def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     yield table("Services", _SERVICE, document["services"])
-    if health.brokers is not None:
+    if health.brokers or (health.brokers is not None and not document["kafka_clusters"]):
         yield table("Brokers", _BROKER, document["brokers"])
+    for each in document["kafka_clusters"]:
+        yield table(f"Apache Kafka cluster {each['cluster_id']}", _KAFKA_BROKER, each["brokers"])
     if health.journal.shards:
         yield table("Coordinators", _COORDINATOR, document["coordinators"])
         yield table("Journal", _SHARD, document["shards"])

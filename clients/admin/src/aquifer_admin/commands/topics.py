@@ -10,10 +10,14 @@ import typer
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
+from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_bytes
-from aquifer_core.text.escaping import escaped
+from aquifer_core.text.escaping import escaped, shell_arguments
 
-from aquifer_admin.cluster.lookup import find_topic
+from aquifer_admin.apache.lookup import find_apache_topic
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.view import Apache, ApacheTopic
+from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
@@ -25,7 +29,7 @@ from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
-from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
 from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
@@ -53,6 +57,7 @@ _PARTITION = (
     Column(key="isr", header="ISR"),
 )
 _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
+_CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
 _SHAPE = (*(each for each in _TOPIC[2:] if each.key != "leaderless_partitions"), _DISKLESS)
@@ -67,7 +72,7 @@ CheckOnly = Annotated[
 ]
 
 
-@command(app, "list")
+@command(app, "list", asks_kafka=True)
 async def list_topics(
     session: Session,
     sizes: Annotated[
@@ -76,15 +81,29 @@ async def list_topics(
 ) -> Report:
     """List all topics."""
     snapshot = await session.metadata.snapshot()
-    topics = sorted(snapshot.topics, key=lambda each: each.name)
-    rows = [documents.topic(each) for each in topics]
-    shown = [*_TOPIC, *[_DISKLESS] * any(_DISKLESS.key in row for row in rows)]
-    notices: Sequence[str] = ()
+    apache = await read_apache(session, snapshot, logs=False)
+    found: list[tuple[cluster_pb2.Topic, ApacheTopic | None]] = [
+        (each, None) for each in snapshot.topics
+    ]
+    # Beside broker nodes, segments without an owner may be their own rebuilt ones.
+    found += [
+        (each.known, each)
+        for each in apache.topics
+        if not each.is_gone and (each.cluster_id or not has_broker_nodes(snapshot))
+    ]
+    found.sort(key=lambda each: each[0].name)
+    rows = [_row(*each) for each in found]
+    shown = [
+        *_TOPIC,
+        *(each for each in (_DISKLESS, _CLUSTER) if any(each.key in row for row in rows)),
+    ]
+    notices: Sequence[str] = apache.notices
     if sizes:
-        extents = await _read_sizes(session, snapshot, None)
+        extents = await _read_sizes(session, snapshot, None, apache)
         by_id = {each.topic_id: each for each in extents.topics}
-        for topic, row in zip(topics, rows, strict=True):
-            row.update(_topic_sizes(topic, by_id[topic.topic_id]))
+        for (topic, _), row in zip(found, rows, strict=True):
+            if measured := by_id.get(topic.topic_id):
+                row.update(_topic_sizes(topic, measured))
         # The id makes way, so that a row stays on one line.
         shown = [each for each in shown if each.key != "topic_id"]
         shown += [each for each in _SIZES if any(each.key in row for row in rows)]
@@ -94,24 +113,37 @@ async def list_topics(
     return Report(document={"topics": rows} | _notices(notices), body=body)
 
 
-@command(app, "describe")
+@command(app, "describe", asks_kafka=True)
 async def describe(
     session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
 ) -> Report:
     """Show a topic's settings, leaders, remote data and records in WAL files."""
     snapshot = await session.metadata.snapshot()
-    found = await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
-    extents = await _read_sizes(session, snapshot, topic)
-    measured = next(each for each in extents.topics if each.topic_id == found.topic_id)
-    row = documents.topic(found) | _topic_sizes(found, measured)
-    columns = [each for each in (*_TOPIC, _DISKLESS, *_SIZES, _CONFIGS) if each.key in row]
-    if implied := implied_of(found.configs):
+    of_kafka, apache = await find_apache_topic(session, snapshot, topic, topic_id)
+    found = (
+        of_kafka.known
+        if of_kafka
+        else await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
+    )
+    extents = await _read_sizes(session, snapshot, topic, apache)
+    measured = next((each for each in extents.topics if each.topic_id == found.topic_id), None)
+    if measured is None:
+        raise RemoteResourceNotFoundError(
+            f"topic {topic!r} has only unfinished segments; see `aquifer segments list {shell_arguments(topic)}`",
+            reason=ErrorReason.TOPIC_NOT_FOUND,
+        )
+    row = _row(found, of_kafka) | _topic_sizes(found, measured)
+    columns = [
+        each for each in (*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS) if each.key in row
+    ]
+    if of_kafka is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
     ordered = sorted(found.partitions, key=lambda each: each.partition)
     sizes = [each for each in _SIZES if each.key in row]
+    unknown = {"isr": None} if of_kafka and of_kafka.settings is None else {}
     partitions = [
-        documents.topic_partition(each) | _partition_sizes(part, sizes)
+        documents.topic_partition(each) | _partition_sizes(part, sizes) | unknown
         for each, part in zip(ordered, measured.partitions, strict=True)
     ]
     caption = " ".join(extents.notices) or None
@@ -123,7 +155,7 @@ async def describe(
     return Report(document=document, body=body)
 
 
-@command(app, "create")
+@command(app, "create", kafka_tool="kafka-topics.sh")
 async def create(
     session: Session,
     topic: TopicArgument,
@@ -188,14 +220,14 @@ async def create(
         login=lambda: ClientSettings.read(file=command_config),
     )
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
-    report = _with_notices(report, made.notices)
+    report = with_notices(report, made.notices)
     if topic_id is None or validate_only or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
     return with_audit(report, await audit_returned_topic(session, topic))
 
 
-@command(app, "delete")
+@command(app, "delete", kafka_tool="kafka-topics.sh")
 async def delete(
     session: Session,
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Names of topics.")],
@@ -208,7 +240,7 @@ async def delete(
     return _outcomes("Deleted", await delete_topics(session.metadata, topics, topic_id))
 
 
-@command(app, "alter")
+@command(app, "alter", kafka_tool="kafka-configs.sh or kafka-topics.sh")
 async def alter(
     session: Session,
     topic: TopicArgument,
@@ -262,7 +294,7 @@ async def alter(
     title = "Would be extended" if validate_only else "Extended"
     parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
     if done.settings is not None:
-        parts.append(_with_notices(_settings(topic, done.settings), done.notices))
+        parts.append(with_notices(_settings(topic, done.settings), done.notices))
     return replace(
         parts[0],
         document=parts[-1].document | parts[0].document,
@@ -279,9 +311,13 @@ def _settings(topic: str, answer: cluster_pb2.AlterConfigsResponse) -> Report:
     return Report(document=row, body=details("Settings", columns, row))
 
 
-def _with_notices(report: Report, notices: Sequence[str]) -> Report:
-    body = stacked(report.body, *notices)
-    return replace(report, document=report.document | _notices(notices), body=body)
+def _row(known: cluster_pb2.Topic, of_kafka: ApacheTopic | None) -> Document:
+    if of_kafka is None:
+        return documents.topic(known)
+    row = documents.topic(known) | documents.kafka_fields(of_kafka.cluster_id)
+    # Only its segments are known.
+    unknown = () if row["replication_factor"] else ("replication_factor", "leaderless_partitions")
+    return row | dict.fromkeys(unknown)
 
 
 def _shape(result: cluster_pb2.TopicResult) -> Document:
@@ -307,12 +343,14 @@ def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
 
 
 async def _read_sizes(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str | None
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str | None, apache: Apache
 ) -> Extents:
     """Only diskless topics need the brokers, which an operator's machine may be unable to reach."""
     chosen = (each for each in snapshot.topics if topic in (None, each.name))
     ask_brokers = any(may_have_placeholders(each.configs) for each in chosen)
-    return await read_extents(session, topic, snapshot=snapshot, ask_brokers=ask_brokers)
+    return await read_extents(
+        session, topic, snapshot=snapshot, ask_brokers=ask_brokers, apache=apache
+    )
 
 
 def _topic_sizes(topic: cluster_pb2.Topic, measured: TopicExtents) -> Document:

@@ -30,7 +30,7 @@ OnlyPartition = Annotated[
 ]
 
 
-@command(app, "abort")
+@command(app, "abort", kafka_tool="kafka-transactions.sh")
 async def abort(
     session: Session,
     producer_id: ProducerId,
@@ -44,7 +44,7 @@ async def abort(
     )
 
 
-@command(app, "commit")
+@command(app, "commit", kafka_tool="kafka-transactions.sh")
 async def commit(
     session: Session,
     producer_id: ProducerId,

@@ -63,7 +63,7 @@ _EPOCHS: Final = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "wal")(wal)
+    command(app, "wal", nodes_only=True)(wal)
 
 
 async def wal(

@@ -1,5 +1,6 @@
 """`aquifer why`: explain why a segment is still local, not yet deleted, or unreadable."""
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated
 
@@ -7,14 +8,24 @@ import typer
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.text.amounts import as_duration
 
+from aquifer_admin.apache.lookup import find_apache_topic, logs_of
 from aquifer_admin.cluster.lookup import find_topic, partitions_of
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
 from aquifer_admin.output.documents import Document
-from aquifer_admin.segments.explanations import read_explanations
+from aquifer_admin.segments.apache_explanations import explain_apache
+from aquifer_admin.segments.explanations import Explanation, read_explanations
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import TopicIdOption, command
-from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    as_bars,
+    progress_by_count,
+    stacked,
+    table,
+    with_notices,
+)
 from aquifer_admin.wal.pins import coordinated_pins
 
 _EXPLANATION = (
@@ -38,7 +49,7 @@ _PIN = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "why")(why)
+    command(app, "why", asks_kafka=True)(why)
 
 
 async def why(
@@ -65,21 +76,28 @@ async def why(
         raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
         raise typer.BadParameter("pass --offset or --segment, not both")
-    found = await find_topic(session.metadata, topic, topic_id)
+    snapshot = await session.metadata.snapshot()
+    of_kafka, view = await find_apache_topic(session, snapshot, topic, topic_id)
+    if of_kafka is not None:
+        logs = logs_of(of_kafka, partition)
+        report = _report(
+            topic, await explain_apache(session, of_kafka, logs, offset=offset, segment=segment)
+        )
+        advice = (
+            of_kafka.settings.advice(topic, is_apache_kafka=True) if of_kafka.settings else None
+        )
+        return with_notices(report, [*filter(None, [advice]), *view.failure_notices])
+    found = await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
     partitions = partitions_of(found, partition)
     with progress_by_count() as bars:
         explanations = await read_explanations(
             session, partitions, offset=offset, segment=segment, progress=as_bars(bars)
         )
-    rows = [asdict(each) for each in explanations]
-    document: Document = {"topic": topic, "explanations": rows}
-    body = table(f"Explanations for {topic}", _EXPLANATION, rows)
-    snapshot = await session.metadata.snapshot()
-    # The settings of Apache Kafka's topics are not known here.
-    if any(each.topic_id == found.topic_id for each in snapshot.topics):
-        defaults = await read_topic_defaults(session.metadata, snapshot)
-        if advice := retention_of(found.configs, defaults).advice(topic):
-            body = stacked(body, advice)
+    report = _report(topic, explanations)
+    document, body = report.document, report.body
+    defaults = await read_topic_defaults(session.metadata, snapshot)
+    if advice := retention_of(found.configs, defaults).advice(topic):
+        body = stacked(body, advice)
     if is_coordinated(found.configs):
         document["wal_pins"] = [
             {key: value for key, value in asdict(each).items() if key != "files"}
@@ -88,3 +106,9 @@ async def why(
         ]
         body = stacked(body, table("Still in the WAL", _PIN, document["wal_pins"]))
     return Report(document=document, body=body)
+
+
+def _report(topic: str, explanations: Sequence[Explanation]) -> Report:
+    rows = [asdict(each) for each in explanations]
+    document: Document = {"topic": topic, "explanations": rows}
+    return Report(document=document, body=table(f"Explanations for {topic}", _EXPLANATION, rows))

@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -17,6 +17,8 @@ from aquifer_core.config.topic import (
     may_have_placeholders,
 )
 
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.view import Apache, ApacheLog, ApacheTopic
 from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.cluster.retention import Retention, read_topic_defaults, retention_of
 from aquifer_admin.costs.sources import (
@@ -65,7 +67,7 @@ class PartitionExtents(NamedTuple):
     Extents overlap where records are in several places.
 
     Attributes:
-        leader: None without one, and for Apache Kafka.
+        leader: None without one, or if it is unknown.
         start_offset, end_offset: the log start offset and log end offset; those of the bucket's part if no
             broker has reported the log.
         bucket: the finished segments. They may start before the log does.
@@ -95,9 +97,10 @@ class TopicExtents:
     """One topic. A total counts the partitions where it is known, and is None if there are none.
 
     Attributes:
-        known: None for a topic of Apache Kafka, of which only the segments are visible.
+        known: None for a topic of Apache Kafka.
+        of_kafka: None for one of the broker nodes, and for one of which only the segments are visible.
         partitions: by number.
-        retention: Kafka's defaults for a topic of Apache Kafka.
+        retention: Kafka's defaults for a topic of Apache Kafka whose settings are unknown.
     """
 
     name: str
@@ -106,10 +109,28 @@ class TopicExtents:
     known: cluster_pb2.Topic | None
     partitions: Sequence[PartitionExtents]
     retention: Retention
+    of_kafka: ApacheTopic | None = None
+
+    @property
+    def layout(self) -> cluster_pb2.Topic | None:
+        """Its leaders and replicas, if they are known."""
+        return self.of_kafka.known if self.of_kafka else self.known
+
+    @property
+    def has_settings(self) -> bool:
+        """Whether `retention` is its own."""
+        return self.known is not None or bool(self.of_kafka and self.of_kafka.settings)
+
+    @property
+    def advice(self) -> str | None:
+        """See `Retention.advice`."""
+        if not self.has_settings:
+            return None
+        return self.retention.advice(self.name, is_apache_kafka=self.is_apache_kafka)
 
     @property
     def is_apache_kafka(self) -> bool:
-        """Whether it is tiered by the plugin."""
+        """Whether it is not a topic of the broker nodes."""
         return self.known is None
 
     @property
@@ -147,6 +168,7 @@ class Extents:
     snapshot: cluster_pb2.ClusterSnapshot
     wal_limits: Sequence[WalLimits] = ()
     notices: Sequence[str] = ()
+    apache: Apache = field(default_factory=Apache)
 
 
 async def read_extents(
@@ -155,14 +177,15 @@ async def read_extents(
     *,
     snapshot: cluster_pb2.ClusterSnapshot | None = None,
     ask_brokers: bool = True,
+    apache: Apache | None = None,
 ) -> Extents:
     """All topics, or those with a name, of the broker nodes and of Apache Kafka clusters.
 
-    Makes two calls to the metadata service and one to each broker, whatever the number of partitions.
+    Makes a few calls to the metadata service and one to each broker node, whatever the number of partitions.
     A broker that does not answer becomes a notice.
 
     Args:
-        snapshot: a recent one, to save reading it.
+        snapshot, apache: recent ones, to save reading them.
         ask_brokers: False leaves disks and WAL files unknown.
 
     Raises:
@@ -181,11 +204,12 @@ async def read_extents(
     try:
         remote = await read_remote_usage(session, snapshot, topic or "")
         defaults = await read_topic_defaults(session.metadata, snapshot)
+        apache = apache or await read_apache(session, snapshot, topic)
         brokers = await reports
     finally:
         reports.cancel()
         await asyncio.gather(reports, return_exceptions=True)
-    found = combine(snapshot, topics, remote, brokers, defaults)
+    found = combine(snapshot, topics, remote, brokers, defaults, apache=apache)
     if topic is not None and not found.topics:
         topic_in(snapshot, topic)
     return found
@@ -197,6 +221,8 @@ def combine(
     remote: Iterable[RemoteUsage],
     brokers: Sequence[BrokerUsage],
     defaults: Mapping[str, Any] | None = None,
+    *,
+    apache: Apache | None = None,
 ) -> Extents:
     """Joins the answers for some topics of a snapshot. Other topics with segments are Apache Kafka's."""
     by_topic: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
@@ -214,7 +240,12 @@ def combine(
         )
         for each in topics
     ]
-    ours = {each.topic_id for each in snapshot.topics}
+    ours, apache = {each.topic_id for each in snapshot.topics}, apache or Apache()
+    described = [
+        each for each in apache.topics if any(part.replicas for part in each.known.partitions)
+    ]
+    found += [_described_topic(each, by_topic.get(each.topic_id, {})) for each in described]
+    ours |= {each.topic_id for each in described}
     found += [
         _kafka_topic(usages)
         for topic_id, usages in by_topic.items()
@@ -224,10 +255,11 @@ def combine(
         f"Broker {each.broker_id} is not counted: {each.problem}."
         for each in brokers
         if each.problem
-    ]
+    ] + apache.notices
     return Extents(
         topics=sorted(found, key=lambda each: (each.name, each.topic_id)),
         snapshot=snapshot,
+        apache=apache,
         wal_limits=[each.wal_limits for each in brokers if each.wal_limits is not None],
         notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
     )
@@ -267,6 +299,45 @@ def _topic(
         partitions=partitions,
         retention=retention_of(configs, defaults),
     )
+
+
+def _described_topic(topic: ApacheTopic, remote: Mapping[int, RemoteUsage]) -> TopicExtents:
+    partitions = [
+        _partition(
+            each.where.partition,
+            each.leader,
+            remote.get(each.where.partition, _NO_SEGMENTS),
+            _usages(each),
+            has_wal=False,
+        )
+        for each in topic.logs
+    ]
+    return TopicExtents(
+        name=topic.name,
+        topic_id=topic.topic_id,
+        kind=Kind.TIERED if topic.is_tiered else Kind.UNTIERED,
+        known=None,
+        of_kafka=topic,
+        retention=topic.settings or Retention({REMOTE_STORAGE_ENABLE: topic.is_tiered}),
+        partitions=partitions,
+    )
+
+
+def _usages(log: ApacheLog) -> dict[int, LogUsage]:
+    """By broker. Without a report, the bytes that are not tiered are estimated from the whole local log."""
+    if (offsets := log.offsets) is None:
+        return {}
+    size_bytes = log.sizes.get(log.leader, 0)
+    led = LogUsage(
+        log_start_offset=offsets.log_start_offset,
+        local_log_start_offset=offsets.local_log_start_offset,
+        log_end_offset=log.end_offset,
+        highest_remote_offset=offsets.highest_remote_offset if log.reported else -1,
+        disk_bytes=size_bytes,
+        local_only_bytes=offsets.local_only_bytes if log.reported else size_bytes,
+        growth=log.growth,
+    )
+    return {key: LogUsage(disk_bytes=each) for key, each in log.sizes.items()} | {log.leader: led}
 
 
 def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:

@@ -3,9 +3,10 @@
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import WalLimits
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker
 from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.cluster.retention import ADVISED_LOCAL_MS, Limit, Retention
@@ -19,7 +20,7 @@ DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, seg
 """The broker's defaults, for when no broker reports its own."""
 
 _USUAL_REPLICAS: Final = 3
-"""Also the zones and brokers that are assumed of an Apache Kafka cluster."""
+"""Also the zones and brokers that are assumed of an Apache Kafka cluster that was not asked."""
 _MOST_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
@@ -221,15 +222,28 @@ class _WalWriters:
         return files * share, mirror * share
 
 
+class _Brokers(NamedTuple):
+    racks: Mapping[int, str]
+    live: int
+    zones: int
+
+    @classmethod
+    def of(cls, brokers: Sequence[Broker]) -> "_Brokers":
+        live = [each for each in brokers if each.alive] or brokers
+        racks = {each.broker_id: each.rack for each in brokers}
+        return cls(racks, max(1, len(live)), len({each.rack for each in live if each.rack}))
+
+
+_ASSUMED_BROKERS: Final = _Brokers({}, _USUAL_REPLICAS, _USUAL_REPLICAS)
+
+
 class _Cluster:
     def __init__(self, extents: Extents, prices: Prices, assumptions: Assumptions) -> None:
         self._prices = prices
         self._assumptions = assumptions
-        brokers = extents.snapshot.brokers
-        self._racks = {each.broker_id: each.rack for each in brokers}
-        live = [each for each in brokers if each.alive] or brokers
-        self._brokers = max(1, len(live))
-        self._named_zones = len({each.rack for each in live if each.rack})
+        self._of_nodes = _Brokers.of(extents.snapshot.brokers)
+        asked = extents.apache.asked
+        self._of_asked = _Brokers.of(asked.brokers if asked else ())
         self.limits = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
 
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
@@ -245,7 +259,7 @@ class _Cluster:
             replicas=replicas,
             crossings=crossings,
             zones=zones,
-            brokers=_USUAL_REPLICAS if topic.is_apache_kafka else self._brokers,
+            brokers=self._brokers(topic).live,
         )
 
     def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
@@ -273,12 +287,17 @@ class _Cluster:
         ]
         if zones is not None:
             texts.append(f"Replicas and clients are spread evenly over {zones} zone(s).")
-        elif not self._named_zones and not all(each.topic.is_apache_kafka for each in loads):
+        elif any(not self._brokers(each.topic).zones for each in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
-        if any(each.topic.is_apache_kafka for each in loads):
+        if unasked := [each.topic for each in loads if not each.topic.has_settings]:
+            replicas = (
+                f"{_USUAL_REPLICAS} replicas"
+                if any(each.layout is None for each in unasked)
+                else "replicas"
+            )
             texts.append(
-                f"Apache Kafka's disks and settings are not visible. Its topics are taken to have {_USUAL_REPLICAS}"
-                f" replicas in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
+                f"Without --bootstrap, Apache Kafka's settings are not visible. Its topics are taken to have {replicas}"
+                f" in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
                 " taken to be the age of their oldest segment, and at least 7d while they start at offset 0."
             )
         if any(each.topic.remote_bytes is None for each in loads):
@@ -289,25 +308,30 @@ class _Cluster:
             )
         return texts
 
+    def _brokers(self, topic: TopicExtents) -> _Brokers:
+        if not topic.is_apache_kafka:
+            return self._of_nodes
+        return self._of_asked if topic.has_settings else _ASSUMED_BROKERS
+
     def _zones(self, topic: TopicExtents) -> int:
-        seen = _USUAL_REPLICAS if topic.is_apache_kafka else max(1, self._named_zones)
-        return self._assumptions.zones or seen
+        return self._assumptions.zones or max(1, self._brokers(topic).zones)
 
     def _placement(self, topic: TopicExtents, zones: int) -> tuple[float, float]:
         """Replicas and crossings. A coordinated topic has no replicas, so its alternatives get the usual number."""
-        if topic.known is None or topic.kind is Kind.COORDINATED:
-            usual = _USUAL_REPLICAS if topic.known is None else min(_USUAL_REPLICAS, self._brokers)
+        brokers, layout = self._brokers(topic), topic.layout
+        if layout is None or topic.kind is Kind.COORDINATED:
+            usual = min(_USUAL_REPLICAS, brokers.live)
             return usual, usual - math.ceil(usual / zones)
         replicas = crossings = 0
-        for each in topic.known.partitions:
+        for each in layout.partitions:
             count = len(each.replicas)
             replicas += count
-            if self._assumptions.zones is not None:
+            if self._assumptions.zones is not None or not topic.has_settings:
                 crossings += count - math.ceil(count / zones)
             elif count > 1:
-                home = self._racks.get(each.leader if each.leader >= 0 else each.replicas[0])
-                crossings += sum([self._racks.get(broker) != home for broker in each.replicas])
-        partitions = max(1, len(topic.known.partitions))
+                home = brokers.racks.get(each.leader if each.leader >= 0 else each.replicas[0])
+                crossings += sum([brokers.racks.get(broker) != home for broker in each.replicas])
+        partitions = max(1, len(layout.partitions))
         return replicas / partitions, crossings / partitions
 
     def bill(self, load: _Load, kind: Kind, writers: Mapping[Kind, _WalWriters]) -> Bill:
@@ -352,13 +376,16 @@ class _Cluster:
 def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
     """The topic's settings, with what a broker reports, or what Apache Kafka's segments suggest."""
     seen = {}
-    if log := next((each.log for each in topic.partitions if each.log is not None), None):
+    if topic.known and (
+        log := next((each.log for each in topic.partitions if each.log is not None), None)
+    ):
         seen = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
-    elif topic.is_apache_kafka:
+    elif not topic.has_settings:
         has_expired = any(each.start_offset for each in topic.partitions)
         least_ms = 0 if has_expired else topic.retention["retention.ms"]
         seen = {
-            "segment.bytes": max(1, (topic.remote_bytes or 0) // (topic.remote_segments or 1)),
+            "segment.bytes": (topic.remote_bytes or 0) // (topic.remote_segments or 1)
+            or topic.retention["segment.bytes"],
             "retention.ms": max(rate.window_ms or 0, least_ms),
             "local.retention.ms": ADVISED_LOCAL_MS,
         }

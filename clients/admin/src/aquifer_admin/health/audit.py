@@ -30,6 +30,17 @@ class Audit:
     age_ms: int | None = None
 
 
+def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
+    """The two audits of a deployment as one."""
+    counts = [each.partitions for each in (of_nodes, of_kafka) if each.partitions is not None]
+    return replace(
+        of_nodes,
+        findings=[*of_nodes.findings, *of_kafka.findings],
+        partitions=sum(counts) if counts else None,
+        age_ms=of_kafka.age_ms if of_nodes.age_ms is None else of_nodes.age_ms,
+    )
+
+
 async def read_audit(session: Session, topic: str = "") -> Audit:
     """Asks a manager. A failure is a finding."""
     try:

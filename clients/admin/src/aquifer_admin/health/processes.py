@@ -36,6 +36,8 @@ class State(StrEnum):
     SERVING = "serving"
     NOT_SERVING = "not serving"
     UNREACHABLE = "unreachable"
+    NOT_NEEDED = "not needed"
+    """A manager that does not serve, where there are no broker nodes."""
 
 
 class Probe(NamedTuple):
@@ -171,13 +173,23 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
         return None
 
 
+def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
+    """The same rows for a deployment that has no broker nodes. Apache Kafka does a manager's work itself."""
+    return [
+        replace(each, state=State.NOT_NEEDED, error=None)
+        if each.role is Role.MANAGER and not each.is_serving
+        else each
+        for each in rows
+    ]
+
+
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
     """One for each replica that is down or refuses its store."""
     serving = {each.role for each in rows if each.is_serving}
     for each in rows:
         role, address = each.role, each.address
         subject, name = f"{role} at {address}", f"the {role} service at {address}"
-        if not each.is_serving:
+        if each.state not in (State.SERVING, State.NOT_NEEDED):
             effect = "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
             yield FindingCode.SERVICE_DOWN.found(
                 subject,

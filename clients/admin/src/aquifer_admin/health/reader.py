@@ -11,20 +11,26 @@ from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
 
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.states import state_of, tiered_logs
+from aquifer_admin.apache.view import Apache
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expiration_paused
-from aquifer_admin.cluster.managed import read_briefly
-from aquifer_admin.health.audit import Audit, read_audit
+from aquifer_admin.cluster.managed import Listing, read_briefly
+from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
+from aquifer_admin.health.audit import Audit, joined, read_audit
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
 from aquifer_admin.health.database import database_findings
 from aquifer_admin.health.processes import (
     BrokerState,
     ServiceState,
+    State,
     broker_findings,
     broker_row,
     failed_check,
     service_findings,
     service_row,
+    without_nodes,
 )
 from aquifer_admin.health.producers import producer_findings
 from aquifer_admin.health.replicas import (
@@ -48,7 +54,7 @@ from aquifer_admin.services.peer import Role
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionTotals:
-    """Counts over the topics of the broker nodes."""
+    """Counts over the known topics of all clusters."""
 
     topics: int
     expiration_paused_topics: int
@@ -71,6 +77,7 @@ class Health:
     audit: Audit = field(default_factory=Audit)
     moves: Sequence[MoveInProgress] = ()
     throttle: int | None = None
+    apache: Apache = field(default_factory=Apache)
 
 
 async def read_health(session: Session) -> Health:
@@ -85,41 +92,82 @@ async def read_health(session: Session) -> Health:
         except AquiferError as error:
             health.findings.append(failed_check("cluster", Role.METADATA, error))
             return health
+    if not has_broker_nodes(snapshot):
+        health.services = without_nodes(services)
+        health.findings = list(service_findings(health.services))
     health.findings += of_database
-    # The manager is refused by a database that needs a rebuild, and Apache Kafka's topics are not in the snapshot.
-    if snapshot.topics and not any(each.is_error for each in of_database):
-        health.audit, _ = await asyncio.gather(
-            read_audit(session), _observe(session, snapshot, health)
-        )
-    else:
-        await _observe(session, snapshot, health)
+    is_trusted = not any(each.is_error for each in of_database)
+
+    async def audit_nodes() -> Audit:
+        # The manager is refused by a database that needs a rebuild.
+        return await read_audit(session) if snapshot.topics and is_trusted else Audit()
+
+    of_nodes, (health.apache, of_kafka), managed = await asyncio.gather(
+        audit_nodes(),
+        _apache(session, snapshot, audits=is_trusted),
+        _observe(session, snapshot, health),
+    )
+    health.audit = joined(of_nodes, of_kafka)
+    rows = [(topic, state_of(topic, log)) for topic, log in tiered_logs(health.apache)]
+    if managed is not None:
+        listing = Listing([*managed.rows, *(row for _, row in rows)], managed.total + len(rows))
+        health.tiering = tiering_totals(listing)
+    # Kafka's own settings can hold copies back.
+    due = [
+        row
+        for topic, row in rows
+        if not topic.is_copy_disabled and (row.failing_task or not topic.is_copy_delayed)
+    ]
+    health.partitions = _totals(snapshot, health.apache)
     health.findings = errors_first(
-        [*health.findings, *default_findings(snapshot), *health.audit.findings]
+        [
+            *health.findings,
+            *apache_findings(health.apache, snapshot),
+            *tiering_findings(due),
+            *default_findings(snapshot),
+            *health.audit.findings,
+        ]
     )
     return health
 
 
-async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health) -> None:
+async def _apache(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, *, audits: bool
+) -> tuple[Apache, Audit]:
+    view = Apache()
+    try:
+        with despite_outdated_database():
+            view = await read_apache(session, snapshot)
+        return view, await audit_apache(session, snapshot, view) if audits else Audit()
+    except AquiferError as error:
+        return view, Audit(findings=[failed_check("Apache Kafka", Role.METADATA, error)])
+
+
+async def _observe(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health
+) -> Listing | None:
+    """Of the broker nodes. Returns the managers' partitions, unless they cannot be asked."""
     serving = {each.address for each in health.services if each.is_serving}
+    has_managers = all(each.state is not State.NOT_NEEDED for each in health.services)
     with despite_outdated_database():
         (
             brokers,
             clocks,
-            (health.tiering, tiering),
+            (managed, tiering),
             health.journal,
             health.moves,
             wal,
         ) = await asyncio.gather(
             in_parallel(broker_row(session, each) for each in snapshot.brokers),
             clock_findings(session, serving),
-            _tiering(session),
+            _tiering(session, has_managers=has_managers),
             coordinator_status(session, snapshot),
             read_moves(session, snapshot),
             read_wal_findings(session),
         )
         producers = await producer_findings(session, brokers)
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
-    health.unhealthy, health.partitions = unhealthy_partitions(snapshot), _totals(snapshot)
+    health.unhealthy = unhealthy_partitions(snapshot)
     if not brokers and has_broker_nodes(snapshot):
         remedy = "start one; any new one will do"
         health.findings.append(
@@ -135,22 +183,29 @@ async def _observe(session: Session, snapshot: cluster_pb2.ClusterSnapshot, heal
         wal,
         producers,
     )
+    return managed
 
 
-async def _tiering(session: Session) -> tuple[TieringTotals, Iterable[Finding]]:
+async def _tiering(
+    session: Session, *, has_managers: bool
+) -> tuple[Listing | None, Iterable[Finding]]:
     try:
-        listing = await read_briefly(session)
+        listing = await read_briefly(session) if has_managers else Listing([], 0)
     except AquiferError as error:
-        return TieringTotals(), [failed_check("partitions", Role.MANAGER, error)]
-    return tiering_totals(listing), tiering_findings(listing.rows)
+        return None, [failed_check("partitions", Role.MANAGER, error)]
+    return listing, tiering_findings(listing.rows)
 
 
-def _totals(snapshot: cluster_pb2.ClusterSnapshot) -> PartitionTotals:
-    partitions = [each for topic in snapshot.topics for each in topic.partitions]
+def _totals(snapshot: cluster_pb2.ClusterSnapshot, apache: Apache) -> PartitionTotals:
+    of_kafka = [each for each in apache.topics if each.cluster_id and not each.is_gone]
+    replicated = [each for topic in snapshot.topics for each in topic.partitions]
+    # Without Kafka's answer, the in-sync replicas are unknown.
+    replicated += [each for topic in of_kafka if topic.settings for each in topic.known.partitions]
+    logs = [each for topic in of_kafka for each in topic.logs]
     return PartitionTotals(
-        topics=len(snapshot.topics),
+        topics=len(snapshot.topics) + len(of_kafka),
         expiration_paused_topics=sum(map(is_expiration_paused, snapshot.topics)),
-        partitions=len(partitions),
-        leaderless_partitions=count_leaderless(snapshot),
-        under_replicated_partitions=sum(map(is_under_replicated, partitions)),
+        partitions=sum(len(each.partitions) for each in snapshot.topics) + len(logs),
+        leaderless_partitions=count_leaderless(snapshot) + sum(each.leader < 0 for each in logs),
+        under_replicated_partitions=sum(map(is_under_replicated, replicated)),
     )

@@ -27,7 +27,7 @@ _USUAL_PINS: Final = (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED, PinReason.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TieringTotals:
-    """Sums over the managers' partitions; None if the managers cannot be asked."""
+    """Sums over the managers' partitions and Apache Kafka's tiered ones; None if the managers cannot be asked."""
 
     managed_partitions: int | None = None
     paused_partitions: int | None = None

@@ -14,7 +14,7 @@ from collections.abc import (
 )
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
@@ -53,6 +53,13 @@ _NEW_TOPIC_S: Final = 1.0
 """Brokers learn of a topic shortly after its creation is confirmed."""
 _BACKOFF: Final = Backoff.between(0.05, 1.0)
 _NO_TOPIC: Final = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION)
+
+
+class ListedOffset(NamedTuple):
+    """An answer of ListOffsets. Only a search by time has a timestamp."""
+
+    offset: int
+    timestamp_ms: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,17 +141,23 @@ class KafkaCluster:
         # What a broker said tells more than another's silence.
         raise min(failures, key=lambda error: isinstance(error, UnreachableError))
 
-    async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
-        """Asks once, and never creates a topic. Also updates `brokers`."""
+    async def describe(self, names: Iterable[str] | None) -> Any:
+        """The Metadata response for some topics, or all. Asks once, and never creates a topic. Also updates `brokers`."""
         response = await self.ask_any(
             "metadata",
-            topics=[{"name": name, "topic_id": None} for name in sorted(set(names))],
+            topics=None
+            if names is None
+            else [{"name": name, "topic_id": None} for name in sorted(set(names))],
             allow_auto_topic_creation=False,
             include_topic_authorized_operations=False,
         )
         self.cluster_id = response.cluster_id
         self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
-        return {each.name: self._topic(each) for each in response.topics}
+        return response
+
+    async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
+        """See `describe`."""
+        return {each.name: self._topic(each) for each in (await self.describe(names)).topics}
 
     async def topic(self, name: str) -> Topic:
         """One topic.
@@ -174,8 +187,20 @@ class KafkaCluster:
         Args:
             committed: the log ends at the last stable offset instead of the high watermark.
         """
+        listed = await self.listed_offsets(partitions, timestamp_ms, committed=committed)
+        return {
+            key: each if isinstance(each, AquiferError) else each.offset
+            for key, each in listed.items()
+        }
 
-        async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
+    async def listed_offsets(
+        self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
+    ) -> Results[PartitionKey, ListedOffset]:
+        """Like `offsets`, with the timestamps."""
+
+        async def ask(
+            leader: Address, led: list[PartitionKey]
+        ) -> Results[PartitionKey, ListedOffset]:
             topics = [
                 {
                     "name": name,
@@ -192,7 +217,7 @@ class KafkaCluster:
                 (topic.name, each.partition_index): (
                     refusal(f"{topic.name}-{each.partition_index}", each.error_code)
                     if each.error_code
-                    else each.offset
+                    else ListedOffset(each.offset, each.timestamp)
                 )
                 for topic in response.topics
                 for each in topic.partitions

@@ -45,10 +45,11 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "consumer_group_describe": (0,),
     "describe_configs": (4,),
     "describe_groups": (5,),
+    "describe_log_dirs": (4,),
     "describe_share_group_offsets": (1, 0),
     "find_coordinator": (4,),
     "list_groups": (5, 4),
-    "list_offsets": (8, 7),
+    "list_offsets": (9, 8, 7),
     "metadata": (12,),
     "offset_commit": (8,),
     "offset_fetch": (8,),
@@ -115,7 +116,7 @@ class Connections:
         except ssl.SSLCertVerificationError as error:
             raise UnauthenticatedError(
                 f"{where}: its certificate is not trusted ({error.verify_message}); check --tls-ca"
-                " or ssl.ca.location"
+                " or ssl.truststore.location"
             ) from error
         except errors.UnsupportedSaslMechanismError as error:
             raise UnauthenticatedError(

@@ -31,6 +31,7 @@ from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.services.blocking import in_thread
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.storage import Storage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +66,13 @@ async def broker_node_addresses(metadata: Metadata, kafka: MetadataTopic) -> lis
 
 
 async def import_segments(
-    metadata: Metadata, kafka: MetadataTopic, topic: str | None, progress: Progress, *, write: bool
+    metadata: Metadata,
+    kafka: MetadataTopic,
+    topic: str | None,
+    progress: Progress,
+    *,
+    write: bool,
+    storage: Storage | None = None,
 ) -> Imported:
     """Brings PostgreSQL up to date for all topics or one, except for segments that Kafka would then delete."""
     partitions = await in_thread(kafka.user_partitions)
@@ -85,7 +92,7 @@ async def import_segments(
     gone = [each for each in peaks_of_gone(wanted, read.finished) if each.key[:2] in existing]
     peaks = await higher_peaks(metadata, gone)
     planned = plan({key: each for key, each in wanted.items() if key not in unsafe}, present, peaks)
-    refused = await write_moves(metadata, planned, progress) if write else {}
+    refused = await write_moves(metadata, planned, progress, storage) if write else {}
     return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
 
 

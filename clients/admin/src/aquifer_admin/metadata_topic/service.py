@@ -4,12 +4,20 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from aquifer.common.v1 import partition_pb2
 from aquifer_client.topic_metadata.records import Segment, Update
-from aquifer_core.errors import InvalidRequestError, PreconditionError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED, IMPORTED_UNCHECKED
 
 from aquifer_admin.cluster.lookup import in_parallel, read_segments_of_all
 from aquifer_admin.metadata_topic.highest import EpochHighestOffset
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
+    FINISHED,
     Action,
     Move,
     PartitionKey,
@@ -18,8 +26,7 @@ from aquifer_admin.metadata_topic.moving import (
 )
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.services.metadata import Metadata
-
-_REASON = "imported from the metadata topic"
+from aquifer_admin.services.storage import Storage
 
 
 async def known_segments(
@@ -67,20 +74,29 @@ async def higher_peaks(metadata: Metadata, peaks: Sequence[EpochHighestOffset]) 
 
 
 async def write_moves(
-    metadata: Metadata, planned: Mapping[PartitionKey, Sequence[Move]], progress: Progress
+    metadata: Metadata,
+    planned: Mapping[PartitionKey, Sequence[Move]],
+    progress: Progress,
+    storage: Storage | None = None,
 ) -> dict[str, str]:
-    """Write to metadata and return rejections by segment id. Safe to repeat after an interruption."""
+    """Write to metadata and return rejections by segment id. Safe to repeat after an interruption.
+
+    Args:
+        storage: tells which finished segments are another plugin's.
+    """
     total = sum(move.action is not Action.KNOWN for moves in planned.values() for move in moves)
     advance = progress("writing metadata", total)
     refused: dict[str, str] = {}
+    origins = _Origins(storage)
 
     async def write_partition(moves: Sequence[Move]) -> None:
         for move in moves:
             if move.action is Action.KNOWN:
                 continue
             try:
+                reason = await origins.of(move)
                 for record in move.records():
-                    await _write(metadata, record)
+                    await _write(metadata, record, reason)
             except (PreconditionError, InvalidRequestError) as error:
                 refused[move.segment.segment_id.id] = error.message
             advance(1)
@@ -89,10 +105,31 @@ async def write_moves(
     return refused
 
 
-async def _write(metadata: Metadata, record: Segment | Update) -> None:
+class _Origins:
+    """The reasons that say which plugin wrote a segment. The import does not depend on the storage service."""
+
+    def __init__(self, storage: Storage | None) -> None:
+        self._storage = storage
+
+    async def of(self, move: Move) -> str:
+        if self._storage is None or move.states[-1] != FINISHED:
+            return IMPORTED_UNCHECKED
+        try:
+            await self._storage.describe_segment(metadata=move.segment)
+        except RemoteResourceNotFoundError:
+            return ANOTHER_PLUGIN
+        except CorruptDataError:
+            return IMPORTED
+        except AquiferError:
+            self._storage = None
+            return IMPORTED_UNCHECKED
+        return IMPORTED
+
+
+async def _write(metadata: Metadata, record: Segment | Update, reason: str) -> None:
     """Writes as an importer, without a leader epoch."""
     if isinstance(record, Segment):
         await metadata.add_remote_log_segment_metadata(metadata=record)
         return
-    record.reason = _REASON
+    record.reason = reason
     await metadata.update_remote_log_segment_metadata(update=record)

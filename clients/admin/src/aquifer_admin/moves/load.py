@@ -1,6 +1,7 @@
 """The brokers by rack, with what each one holds."""
 
 from collections import Counter, defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -9,6 +10,7 @@ from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import is_coordinated, is_true
 
+from aquifer_admin.apache.view import ApacheCluster
 from aquifer_admin.moves.log_sizes import Replica, read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
 
@@ -42,6 +44,28 @@ async def read_broker_loads(
     session: Session, snapshot: pb.ClusterSnapshot, *, sizes: bool = True
 ) -> list[BrokerLoad]:
     """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
+    everything = (
+        (topic.name, each.partition, broker_id)
+        for topic in snapshot.topics
+        if not is_coordinated(topic.configs)
+        for each in topic.partitions
+        for broker_id in each.replicas
+    )
+    return _loads(snapshot, await read_log_sizes(session, snapshot, everything) if sizes else {})
+
+
+def apache_broker_loads(cluster: ApacheCluster) -> list[BrokerLoad]:
+    """The same for a cluster of Apache Kafka."""
+    sizes = {
+        (topic.name, log.where.partition, broker_id): size
+        for topic in cluster.topics
+        for log in topic.logs
+        for broker_id, size in log.sizes.items()
+    }
+    return _loads(cluster.snapshot, sizes)
+
+
+def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) -> list[BrokerLoad]:
     hosted: defaultdict[int, list[Replica]] = defaultdict(list)
     leaders: Counter[int] = Counter()
     homes: Counter[int] = Counter()
@@ -53,8 +77,6 @@ async def read_broker_loads(
             leaders[each.leader] += 1
             for broker_id in each.replicas:
                 hosted[broker_id].append((topic.name, each.partition, broker_id))
-    everything = (replica for replicas in hosted.values() for replica in replicas)
-    known = await read_log_sizes(session, snapshot, everything) if sizes else {}
     drained = drained_brokers(snapshot)
 
     def load(broker: pb.Broker) -> BrokerLoad:

@@ -105,6 +105,11 @@ def topic(known: cluster_pb2.Topic) -> Document:
     }
 
 
+def kafka_fields(cluster_id: str) -> Document:
+    """What marks a row as Apache Kafka's."""
+    return {"apache_kafka": True, "cluster_id": cluster_id or None}
+
+
 def topic_partition(known: cluster_pb2.Partition) -> Document:
     """Replicas and leadership of a partition."""
     return {

@@ -1,66 +1,21 @@
 """Compares a topic's metadata with the store, heals what it can, and accepts losses on request."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.config.topic import may_have_placeholders
-from aquifer_core.errors import AquiferError
-from aquifer_core.health.findings import Finding
 from aquifer_rpc.convert import tip_from_pb
 
-from aquifer_admin.cluster.lookup import find_topic, partitions_of
-from aquifer_admin.recovery.losses import LostRecords, TopicLosses
+from aquifer_admin.apache.lookup import find_apache_topic
+from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes, partitions_of
+from aquifer_admin.recovery.apache_scrub import scrub_apache
+from aquifer_admin.recovery.losses import TopicLosses
+from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.segments.lookup import deleted_partition, manager_for
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.in_turn import in_turn
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScrubOptions:
-    """The options of `aquifer scrub`. `accept_loss` needs `heal`, and `timeout_s` is per partition."""
-
-    heal: bool
-    accept_loss: bool
-    shallow: bool
-    timeout_s: float
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Scrubbed:
-    """What a scrub has found.
-
-    Attributes:
-        findings, errors: of segments, each with its partition.
-        truncated: the partitions that have more findings.
-        wal: None if the topic cannot have WAL files.
-        audit: None for a partition that was named by topic id, since its topic may be deleted.
-        accepted: all gaps that an operator has accepted, now or before.
-    """
-
-    findings: Sequence[tuple[int, manager_pb2.TaskAction]]
-    errors: Sequence[tuple[int, AquiferError]]
-    truncated: Sequence[int]
-    wal: Sequence[LostRecords] | None = None
-    audit: Sequence[Finding] | None = None
-    accepted: Sequence[Gap] = ()
-
-    @property
-    def ok(self) -> bool:
-        """Whether everything was checked, and no problem remains."""
-        return (
-            not (self.errors or self.truncated or self.wal)
-            and all(each.healed for _, each in self.findings)
-            and not any(each.is_error for each in self.audit or ())
-        )
-
-    @property
-    def has_loss_to_accept(self) -> bool:
-        """Whether records of an existing topic stay unreadable."""
-        unhealed = any(not each.healed and each.action != "extra" for _, each in self.findings)
-        return self.audit is not None and (unhealed or bool(self.wal))
 
 
 async def scrub_topic(
@@ -72,10 +27,14 @@ async def scrub_topic(
         PreconditionError: a loss is to be accepted while objects may only seem lost.
         AquiferError: the topic does not exist, or every partition failed.
     """
+    snapshot = await session.metadata.snapshot()
+    of_kafka, view = await find_apache_topic(session, snapshot, name, topic_id)
+    # Segments without an owner may be rebuilt ones of the broker nodes.
+    if of_kafka and (of_kafka.cluster_id or topic_id is None or not has_broker_nodes(snapshot)):
+        return await scrub_apache(session, snapshot, (of_kafka, view), partition, options)
     if topic_id is not None and partition is not None and not options.accept_loss:
         where = deleted_partition(name, topic_id, partition)
         return await _scrub_segments(session, [where], options)
-    snapshot = await session.metadata.snapshot()
     topic = await find_topic(session.metadata, name, topic_id, snapshot=snapshot)
     partitions = partitions_of(topic, partition)
     losses = TopicLosses(session, snapshot, topic, map(tip_from_pb, partitions))

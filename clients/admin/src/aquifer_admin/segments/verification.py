@@ -24,12 +24,15 @@ async def verify_segments(
     session: Session,
     segments: Sequence[segment_pb2.RemoteLogSegmentMetadata],
     on_progress: Callable[[int, int], None],
+    *,
+    shallow: bool = False,
 ) -> Outcomes[Verified]:
     """Verifies segments sequentially. One that the store lacks or cannot read has a finding.
 
     Args:
         on_progress: gets the verified bytes and the expected total. The total changes, because a
             segment's stored size is known only once it is read.
+        shallow: only checks that the objects exist.
     """
     done, total = 0, sum(each.segment_size_bytes for each in segments)
     on_progress(done, total)
@@ -40,13 +43,16 @@ async def verify_segments(
         findings: list[storage_pb2.VerifyFinding] = []
         verified, announced = 0, metadata.segment_size_bytes
         try:
-            async with call.open(metadata=metadata) as answers:
-                async for answer in answers:
-                    done += answer.verified_bytes - verified
-                    total += answer.total_bytes - announced
-                    verified, announced = answer.verified_bytes, answer.total_bytes
-                    on_progress(done, total)
-                    findings += answer.findings
+            if shallow:
+                await session.storage.describe_segment(metadata=metadata)
+            else:
+                async with call.open(metadata=metadata) as answers:
+                    async for answer in answers:
+                        done += answer.verified_bytes - verified
+                        total += answer.total_bytes - announced
+                        verified, announced = answer.verified_bytes, answer.total_bytes
+                        on_progress(done, total)
+                        findings += answer.findings
         except (RemoteResourceNotFoundError, PreconditionError, CorruptDataError) as error:
             # Missing, corrupt, or encrypted with a lost key.
             findings.append(storage_pb2.VerifyFinding(part="manifest", message=error.message))

@@ -1,7 +1,8 @@
 """A command's session, which hands out the typed clients."""
 
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self, cast
 
@@ -24,6 +25,15 @@ _CLIENTS: dict[Role | None, type[Peer]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class KafkaOptions:
+    """The values of `--bootstrap`, `--command-config` and `--property`."""
+
+    bootstrap: str | None = None
+    command_config: Path | None = None
+    properties: Sequence[str] | None = field(default=None, repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionOptions:
     """Service addresses (`host:port` per replica) and the call timeout."""
 
@@ -33,6 +43,7 @@ class ConnectionOptions:
     timeout_s: float
     tls: TlsClientSettings | None = None
     token_file: Path | None = None
+    kafka: KafkaOptions = field(default_factory=KafkaOptions)
 
     def addresses(self, role: Role) -> tuple[str, ...]:
         """Replicas of a service."""

@@ -10,6 +10,7 @@ from aquifer.metadata.v1 import cluster_recovery_service_pb2 as cluster_recovery
 from aquifer.metadata.v1 import database_service_pb2 as database_pb2
 from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb2
 from aquifer.metadata.v1 import journal_service_pb2 as journal_pb2
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb2
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as metadata_topic_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as remote_store_pb2
@@ -21,6 +22,7 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecover
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
+from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
@@ -122,6 +124,17 @@ class Metadata(Peer):
         journal = JournalServiceStub(self.channel)
         self.describe_shards = Unary(
             self, journal.DescribeShards, journal_pb2.DescribeShardsRequest
+        )
+
+        kafka = KafkaClusterServiceStub(self.channel)
+        self.list_kafka_brokers = Stream(
+            self, kafka.ListKafkaBrokers, kafka_pb2.ListKafkaBrokersRequest
+        )
+        self.list_kafka_topics = Stream(
+            self, kafka.ListKafkaTopics, kafka_pb2.ListKafkaTopicsRequest
+        )
+        self.forget_kafka_brokers = Unary(
+            self, kafka.ForgetKafkaBrokers, kafka_pb2.ForgetKafkaBrokersRequest, once=True
         )
 
         metadata_topic = MetadataTopicServiceStub(self.channel)

@@ -46,6 +46,9 @@ class Storage(Peer):
         self.describe_segment = Unary(
             self, segments.DescribeSegment, segments_pb2.DescribeSegmentRequest
         )
+        self.delete_log_segment_data = Unary(
+            self, segments.DeleteLogSegmentData, segments_pb2.DeleteLogSegmentDataRequest
+        )
         self.verify_segment = Stream(
             self, segments.VerifySegment, segments_pb2.VerifySegmentRequest
         )

@@ -10,12 +10,15 @@ from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_admin.cluster.lookup import serves_only_apache_kafka
+from aquifer_admin.services.connection import ConnectionOptions, KafkaOptions, Session
 from aquifer_admin.services.peer import Role
-from aquifer_admin.terminal.render import Report, emit
+from aquifer_admin.terminal.kafka_options import ApacheBootstrapOption, ConfigOption, PropertyOption
+from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
 
 P = ParamSpec("P")
@@ -113,10 +116,21 @@ _SHARED: dict[str, tuple[Any, Any]] = {
         None,
     ),
 }
+_KAFKA: dict[str, tuple[Any, Any]] = {
+    "bootstrap": (ApacheBootstrapOption, None),
+    "command_config": (ConfigOption, None),
+    "properties": (PropertyOption, None),
+}
+_NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
 def command(
-    app: typer.Typer, name: str
+    app: typer.Typer,
+    name: str,
+    *,
+    asks_kafka: bool = False,
+    nodes_only: bool = False,
+    kafka_tool: str | None = None,
 ) -> Callable[
     [Callable[Concatenate[Session, P], Awaitable[Report]]],
     Callable[Concatenate[Session, P], Awaitable[Report]],
@@ -124,7 +138,13 @@ def command(
     """Adds a coroutine function as a command; its first parameter is the session, the others are the command's own.
 
     The command gets the shared options, prints the report and exits with its code.
+
+    Args:
+        asks_kafka: it also gets the options of `KafkaOptions`.
+        nodes_only: where there is only Apache Kafka, a line says why the report is empty.
+        kafka_tool: there it is refused instead, with the name of this tool.
     """
+    options_given = _SHARED | (_KAFKA if asks_kafka else {})
 
     def register(
         function: Callable[Concatenate[Session, P], Awaitable[Report]],
@@ -132,19 +152,26 @@ def command(
         own = list(inspect.signature(function).parameters.values())[1:]
 
         def run(**arguments: Any) -> None:
-            shared = {key: arguments.pop(key) for key in _SHARED}
+            shared = {key: arguments.pop(key) for key in options_given}
             options = _connection_options(shared)
 
             async def answer() -> Report:
                 async with Session(options) as session:
-                    return await function(session, **arguments)  # type: ignore[call-arg]
+                    if kafka_tool and await serves_only_apache_kafka(session.metadata):
+                        raise InvalidRequestError(
+                            f"this command {_NODES_ONLY}; for Apache Kafka, use {kafka_tool}"
+                        )
+                    report = await function(session, **arguments)  # type: ignore[call-arg]
+                    if nodes_only and await serves_only_apache_kafka(session.metadata):
+                        return with_notices(report, [f"This command {_NODES_ONLY}."])
+                    return report
 
             report = asyncio.run(answer())
             emit(report, as_json=shared["as_json"])
             raise typer.Exit(report.exit_code)
 
         functools.update_wrapper(run, function)
-        parameters = [*own, *_shared_parameters()]
+        parameters = [*own, *_parameters(options_given)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {each.name: each.annotation for each in parameters}
         app.command(name)(run)
@@ -153,12 +180,12 @@ def command(
     return register
 
 
-def _shared_parameters() -> list[inspect.Parameter]:
+def _parameters(options: dict[str, tuple[Any, Any]]) -> list[inspect.Parameter]:
     return [
         inspect.Parameter(
             name, inspect.Parameter.KEYWORD_ONLY, annotation=annotation, default=default
         )
-        for name, (annotation, default) in _SHARED.items()
+        for name, (annotation, default) in options.items()
     ]
 
 
@@ -176,6 +203,7 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
         timeout_s=given["timeout_s"],
         tls=TlsClientSettings(**files, server_name=name) if any(files.values()) else None,
         token_file=given["token_file"],
+        kafka=KafkaOptions(**{key: given.get(key) for key in _KAFKA}),
     )
 
 

@@ -30,6 +30,17 @@ RequiredBootstrapOption = Annotated[
         rich_help_panel=_PANEL,
     ),
 ]
+ApacheBootstrapOption = Annotated[
+    str | None,
+    typer.Option(
+        "--bootstrap",
+        "--bootstrap-server",
+        envvar="AQUIFER_ADMIN_BOOTSTRAP",
+        metavar="HOST:PORT[,...]",
+        help="Brokers of an Apache Kafka cluster. Without them, only what its plugin reports is known.",
+        rich_help_panel=_PANEL,
+    ),
+]
 ConfigOption = Annotated[
     Path | None,
     typer.Option(

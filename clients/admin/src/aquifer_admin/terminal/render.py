@@ -4,7 +4,7 @@ import json
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Literal
 
@@ -62,6 +62,14 @@ class Column:
     justify: Literal["left", "right"] = "left"
     wraps: bool = False
     bad: Callable[[Any], bool] = field(default=lambda _: False)
+
+
+def with_notices(report: Report, notices: Sequence[str]) -> Report:
+    """Adds sentences below the body, and to the document's `notices`."""
+    if not notices:
+        return report
+    document = report.document | {"notices": [*report.document.get("notices", ()), *notices]}
+    return replace(report, document=document, body=stacked(report.body, *notices))
 
 
 def table(

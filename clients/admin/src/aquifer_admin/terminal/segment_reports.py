@@ -7,6 +7,7 @@ from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import counted
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped
 from aquifer_admin.segments.verification import Verified
@@ -89,6 +90,11 @@ def warmed_report(outcomes: Outcomes[Warmed]) -> Report:
     return _report("Warmed", _WARMED, rows, outcomes, warmed_bytes=total)
 
 
+def other_plugin_text(count: int) -> str:
+    """For segments that a command has left out."""
+    return f"Left out: {counted(count, 'segment')} that another storage plugin wrote."
+
+
 def _report(
     title: str,
     columns: Sequence[Column],
@@ -103,6 +109,8 @@ def _report(
     parts = [table(title, columns, rows)]
     if outcomes.deleted:
         parts.append(f"Deleted during the run: {', '.join(outcomes.deleted)}")
+    if outcomes.of_another_plugin:
+        parts.append(other_plugin_text(len(outcomes.of_another_plugin)))
     if errors:
         parts.append(table(f"Not {title.lower()}", _ERROR, errors))
     document = {
@@ -111,6 +119,7 @@ def _report(
         "segments": rows,
         "deleted": outcomes.deleted,
         "errors": errors,
+        **({"of_another_plugin": outcomes.of_another_plugin} if outcomes.of_another_plugin else {}),
     }
     return Report(document=document, body=stacked(*parts), exit_code=int(not outcomes.ok))
 

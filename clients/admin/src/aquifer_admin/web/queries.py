@@ -7,8 +7,9 @@ from typing import Final, Self, TypeVar
 
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 
+from aquifer_admin.apache.lookup import logs_of
+from aquifer_admin.apache.positions import apache_positions
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, read_segments
 from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
@@ -20,6 +21,7 @@ from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.apache_explanations import explain_apache
 from aquifer_admin.segments.explanations import Explanation, read_explanations
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
@@ -36,7 +38,7 @@ _LARGE_CLUSTER: Final = 2_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Brokers:
-    """The broker nodes, and whether the cluster has ever had one."""
+    """The broker nodes, and whether the cluster has ever had one. Apache Kafka's brokers are part of `Usage`."""
 
     has_nodes: bool
 
@@ -106,11 +108,15 @@ class Queries:
         """For a topic that is newer than `usage`."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
-    async def positions(self, topic: Topic) -> Reading[list[GroupOffset]]:
-        key = ("positions", topic.topic_id)
-        return await self._read_of_topic(
-            key, lambda: topic_positions(self._session.metadata, topic)
-        )
+    async def positions(self, topic: TopicExtents) -> Reading[list[GroupOffset]]:
+        """For a topic that `has_settings`."""
+
+        async def read() -> list[GroupOffset]:
+            if topic.known is not None:
+                return await topic_positions(self._session.metadata, topic.known)
+            return await apache_positions(self._session, topic.name)
+
+        return await self._read_of_topic(("positions", topic.topic_id), read)
 
     async def segments(
         self, topic: TopicExtents, partition: int
@@ -132,6 +138,11 @@ class Queries:
         self, topic: TopicExtents, partition: int, offset: int | None
     ) -> Reading[list[Explanation]]:
         key, where = ("why", topic.topic_id, partition, offset), _where(topic, partition)
+        if (of_kafka := topic.of_kafka) is not None:
+            logs = logs_of(of_kafka, partition)
+            return await self._read_of_topic(
+                key, lambda: explain_apache(self._session, of_kafka, logs, offset=offset)
+            )
         return await self._read_of_topic(
             key, lambda: read_explanations(self._session, [where], offset=offset)
         )

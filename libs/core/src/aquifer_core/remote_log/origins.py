@@ -7,8 +7,3 @@ ANOTHER_PLUGIN: Final = "copied by another plugin"
 IMPORTED: Final = "imported from the metadata topic, and found in the store"
 IMPORTED_UNCHECKED: Final = "imported from the metadata topic"
 """Either plugin may have written it."""
-
-
-def is_of_another_plugin(last_reason: str) -> bool:
-    """For a finished segment that the store lacks: whether that is as it should be."""
-    return last_reason in (ANOTHER_PLUGIN, IMPORTED_UNCHECKED)

@@ -1,13 +1,15 @@
 """The overview, and the list of topics."""
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import replace
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Any, Final
 
 from aiohttp import web
 
-from aquifer_admin.services.peer import Role
+from aquifer_admin.health.processes import without_nodes
+from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.paging import page_of
 from aquifer_admin.web.queries import Queries
@@ -22,28 +24,29 @@ async def read(queries: Queries) -> dict[str, Any]:
         queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
-    # Only broker nodes need a manager; Apache Kafka has its own.
-    needed = [
-        each
-        for each in services.value or ()
-        if each.is_serving or not (has_no_nodes and each.role is Role.MANAGER)
-    ]
-    topics = usage.value.extents.topics if usage.value else ()
-    if services.value and any(each.is_apache_kafka for each in topics):
-        services = replace(services, value=needed)
+    if services.value and has_no_nodes:
+        services = replace(services, value=without_nodes(services.value))
+    clusters = usage.value.extents.apache.clusters if usage.value else ()
+    of_kafka = {each.cluster_id: apache_broker_loads(each) for each in clusters if each.brokers}
     loads = brokers.value.loads if brokers.value else ()
     return {
-        "zones": {zone: list(own) for zone, own in groupby(loads, lambda each: each.rack)},
-        "most_partitions": max((each.replicas + each.homes for each in loads), default=0),
+        "zones": _by_zone(loads),
+        "kafka_zones": {key: _by_zone(each) for key, each in of_kafka.items()},
+        "most_partitions": max(
+            (each.replicas + each.homes for each in chain(loads, *of_kafka.values())), default=0
+        ),
         "services": services,
         "health": health,
         "brokers": brokers,
         "wal": wal,
         "usage": usage,
         "has_no_nodes": has_no_nodes,
-        "needed": needed,
-        "findings": findings(needed, health.value),
+        "findings": findings(services.value or (), health.value),
     }
+
+
+def _by_zone(loads: Sequence[BrokerLoad]) -> dict[str | None, list[BrokerLoad]]:
+    return {zone: list(own) for zone, own in groupby(loads, lambda each: each.rack)}
 
 
 @routes.get("/")

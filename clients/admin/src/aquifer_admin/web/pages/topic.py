@@ -74,10 +74,9 @@ async def _partitions(
     number, offset = selected.partition, _number(request, "offset")
     if segment_id := request.query.get("segment"):
         KafkaUuid.parse(segment_id)
-    # Apache Kafka keeps its groups and its tiering tasks to itself.
     positions, why, segments, history = await asyncio.gather(
-        queries.positions(topic.known) if topic.known else _not_asked(),
-        queries.why(topic, number, offset) if topic.known and _is_tiered(topic) else _not_asked(),
+        queries.positions(topic) if topic.has_settings else _not_asked(),
+        queries.why(topic, number, offset) if topic.layout and _is_tiered(topic) else _not_asked(),
         queries.segments(topic, number),
         queries.history(topic, number, segment_id) if segment_id else _not_asked(),
     )
@@ -85,7 +84,7 @@ async def _partitions(
     for each in (positions and positions.value) or ():
         by_partition[each.partition].append(each)
     listed = page_of(request, (segments.value or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page")
-    replicas = topic.known.partitions if topic.known else ()
+    replicas = topic.layout.partitions if topic.layout else ()
     return {
         "page": page,
         "bars": [bar_of(each, by_partition[each.partition]) for each in page.rows],

@@ -51,8 +51,8 @@ WITH page AS MATERIALIZED (
   WHERE topic_id = :topic_id AND (partition, version) > (:partition, :version)
     AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
   ORDER BY partition, version LIMIT {_COUNT_PAGE})
-SELECT max(ARRAY[partition, version]) AS last, count(*), count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}'),
-  count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}')
+SELECT max(ARRAY[partition, version]) AS last, count(*) AS segments, count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}') AS other,
+  count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}') AS unchecked
 FROM page
 """)
 _FORGET_BROKERS: Final = text("""
@@ -126,11 +126,10 @@ class SqlKafkaClusters:
         """In pages, so that no statement reads all segments of a large topic."""
         totals, last = [0, 0, 0], (-1, 0)
         while True:
-            [(last, *counts)] = await self._read(
-                _COUNTS, topic_id=topic_id, partition=last[0], version=last[1]
-            )
-            totals = [sum(pair) for pair in zip(totals, counts, strict=True)]
-            if counts[0] < _COUNT_PAGE:
+            [row] = await self._read(_COUNTS, topic_id=topic_id, partition=last[0], version=last[1])
+            last, (segments, other, unchecked) = row.last, totals
+            totals = [segments + row.segments, other + row.other, unchecked + row.unchecked]
+            if row.segments < _COUNT_PAGE:
                 return totals
 
     async def _read(self, statement: TextClause, **values: object) -> Sequence[Row[Any]]:

@@ -1,0 +1,56 @@
+"""Finds a topic by name, whichever cluster has it."""
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.view import Apache, ApacheLog, ApacheTopic
+from aquifer_admin.cluster.lookup import has_broker_nodes, partitions_of
+from aquifer_admin.services.connection import Session
+
+
+async def find_apache_topic(
+    session: Session, nodes: pb.ClusterSnapshot, name: str, topic_id: str | None
+) -> tuple[ApacheTopic | None, Apache]:
+    """The topic with the view that it is from. It is None if the broker nodes have the name, or nobody does.
+
+    `--bootstrap` chooses among Apache Kafka clusters, and an existing topic comes before a deleted one.
+
+    Raises:
+        InvalidRequestError: several topics have the name.
+        AquiferError: only the cluster at `--bootstrap` could have the topic, and it cannot be asked.
+    """
+    ours = next((each.topic_id for each in nodes.topics if each.name == name), None)
+    if ours is not None and topic_id in (None, ours):
+        return None, Apache()
+    view = await read_apache(session, nodes, name)
+    found = [each for each in view.topics if topic_id in (None, each.topic_id)]
+    found = [each for each in found if not each.is_gone] or found
+    if asked := view.asked:
+        found = [each for each in found if each.cluster_id == asked.cluster_id] or found
+    if found[1:]:
+        named = (f"{each.topic_id} in cluster {each.cluster_id or 'unknown'}" for each in found)
+        raise InvalidRequestError(
+            f"several topics are called {name!r}: {', '.join(named)}; choose one with --topic-id or --bootstrap"
+        )
+    if found or has_broker_nodes(nodes):
+        return next(iter(found), None), view
+    if view.problem:
+        raise view.problem
+    if view.asked is None and view.clusters:
+        raise RemoteResourceNotFoundError(
+            f"no broker of Apache Kafka tiers a topic {name!r}; add --bootstrap to find an untiered one",
+            reason=ErrorReason.TOPIC_NOT_FOUND,
+            metadata={"topic": name},
+        )
+    return None, view
+
+
+def logs_of(topic: ApacheTopic, partition: int | None) -> list[ApacheLog]:
+    """All logs of a topic, or the one asked for.
+
+    Raises:
+        RemoteResourceNotFoundError: the topic has no such partition.
+    """
+    wanted = {each.partition for each in partitions_of(topic.known, partition)}
+    return [each for each in topic.logs if each.where.partition in wanted]

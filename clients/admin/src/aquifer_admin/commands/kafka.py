@@ -1,0 +1,135 @@
+"""`aquifer kafka`: the Apache Kafka clusters that tier through the plugin."""
+
+from typing import Annotated
+
+import typer
+from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+
+from aquifer_admin.cluster.reports import read_kafka_topics
+from aquifer_admin.health.kafka_settings import check_kafka
+from aquifer_admin.output.values import as_count, counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.render import Column, Report, stacked, table
+
+app = typer.Typer(
+    help="Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
+    no_args_is_help=True,
+)
+
+_COUNTS = {
+    "aquifer_segments": "AQUIFER",
+    "other_plugin_segments": "OTHER PLUGIN",
+    "unchecked_segments": "UNCHECKED",
+}
+_TOPIC = (
+    Column(key="topic", header="TOPIC"),
+    *(
+        Column(key=key, header=each, show=as_count, justify="right")
+        for key, each in _COUNTS.items()
+    ),
+    Column(key="cluster_id", header="CLUSTER"),
+    Column(key="topic_id", header="TOPIC ID"),
+)
+_UNCHECKED = "An earlier release imported the unchecked segments; `aquifer scrub TOPIC --shallow` counts the other plugin's among them."
+
+
+@command(app, "check", asks_kafka=True)
+async def check(session: Session) -> Report:
+    """Name what is missing or harmful for tiering in a running cluster's settings, with the line to add.
+
+    Needs --bootstrap, and a user who may describe the configs of the cluster and its topics. Exits with 1 if tiering cannot work.
+    """
+    checked = await check_kafka(session)
+    cluster, ok = checked.cluster, not any(each.is_error for each in checked.findings)
+    brokers = [each.broker_id for each in cluster.brokers if each.alive]
+    tiered = sum(each.is_tiered and not each.is_gone for each in cluster.topics)
+    verdict = (
+        f"Cluster {cluster.cluster_id}, with {counted(len(brokers), 'broker')} and {counted(tiered, 'tiered topic')},"
+        f" {'is set up for tiering' if ok else 'needs the changes above'}."
+    )
+    document = {
+        "ok": ok,
+        "cluster_id": cluster.cluster_id,
+        "brokers": brokers,
+        "tiered_topics": tiered,
+        "findings": finding_documents(checked.findings),
+    }
+    body = stacked(*finding_lines(checked.findings), verdict)
+    return Report(document=document, body=body, exit_code=int(not ok))
+
+
+@command(app, "segments")
+async def segments(
+    session: Session,
+    topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all.")] = None,
+) -> Report:
+    """Count the remote segments by the storage plugin that wrote them. A plugin is needed until its count is 0."""
+    stored = await read_kafka_topics(session.metadata, topic or "", with_counts=True)
+    counts = [
+        {
+            "aquifer_segments": each.segments
+            - each.other_plugin_segments
+            - each.unchecked_segments,
+            "other_plugin_segments": each.other_plugin_segments,
+            "unchecked_segments": each.unchecked_segments,
+        }
+        for each in stored
+    ]
+    rows = [
+        {
+            "topic": each.name,
+            "topic_id": each.topic_id,
+            "cluster_id": each.cluster_id or None,
+            **own,
+        }
+        for each, own in sorted(zip(stored, counts, strict=True), key=lambda pair: pair[0].name)
+    ]
+    totals = {key: sum(each[key] for each in counts) for key in _COUNTS}
+    is_certain = not totals["unchecked_segments"]
+    columns = [each for each in _TOPIC if not (is_certain and each.key == "unchecked_segments")]
+    summary = (
+        f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
+        f" and other plugins have {totals['other_plugin_segments']:,}."
+    )
+    body = stacked(table("Segments", columns, rows), summary, *([] if is_certain else [_UNCHECKED]))
+    return Report(document={**totals, "topics": rows}, body=body)
+
+
+@command(app, "forget")
+async def forget(
+    session: Session,
+    cluster_id: Annotated[str, typer.Argument(metavar="CLUSTER", help="Kafka's cluster id.")],
+    broker_id: Annotated[
+        int | None,
+        typer.Argument(
+            metavar="[BROKER]", min=0, max=MAX_INT32, help="Default: the whole cluster."
+        ),
+    ] = None,
+) -> Report:
+    """Stop expecting reports from a broker or cluster that is gone for good. No segment is deleted.
+
+    The topics of a forgotten cluster go to the next cluster that reports their ids.
+    """
+    answer = await session.metadata.forget_kafka_brokers(cluster_id=cluster_id, broker_id=broker_id)
+    subject = (
+        f"cluster {cluster_id}"
+        if broker_id is None
+        else f"broker {broker_id} of cluster {cluster_id}"
+    )
+    if not answer.broker_ids and not answer.released_topics:
+        raise RemoteResourceNotFoundError(
+            f"{subject} is not known; see `aquifer brokers list`",
+            reason=ErrorReason.BROKER_NOT_FOUND,
+        )
+    document = {
+        "cluster_id": cluster_id,
+        "broker_ids": list(answer.broker_ids),
+        "released_topics": answer.released_topics,
+    }
+    return Report(
+        document=document,
+        body=stacked(f"Forgot {subject}. A broker that still runs will report again."),
+    )

@@ -1,0 +1,157 @@
+"""Whether Apache Kafka's brokers run, and every offset that they have tiered is in a segment."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1.audit_service_pb2 import StoredOffsets
+from aquifer_core.cluster_metadata.gaps import merged, without
+from aquifer_core.health.audit import ranges_text
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.text.escaping import shell_arguments, shell_word
+from aquifer_rpc import kafka_reports as reports
+
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.view import (
+    METADATA_MANAGER,
+    OUR_METADATA_MANAGER,
+    Apache,
+    ApacheCluster,
+    ApacheLog,
+)
+from aquifer_admin.cluster.lookup import has_broker_nodes
+from aquifer_admin.health.audit import Audit
+from aquifer_admin.health.replicas import replica_findings, unhealthy_partitions
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+
+_LISTING_S: Final = 300.0
+_CHECK: Final = "run `aquifer kafka check --bootstrap HOST:PORT`"
+
+
+def apache_findings(view: Apache, nodes: pb.ClusterSnapshot) -> Iterator[Finding]:
+    """All but those of the audit and of failing or overdue tasks."""
+    if view.problem:
+        finding = FindingCode.CHECK_FAILED.found(
+            "Apache Kafka", f"the cluster at --bootstrap: {view.problem.message}", ""
+        )
+        # The option may be meant for the broker nodes, which are checked without it.
+        is_needed = any(each.reports for each in view.clusters) or not has_broker_nodes(nodes)
+        yield finding if is_needed else replace(finding, severity=Severity.WARNING)
+    for cluster in view.clusters:
+        yield from _broker_findings(cluster)
+        yield from _topic_findings(cluster)
+        if cluster.is_asked:
+            described = (each.known for each in cluster.topics if each.settings is not None)
+            yield from replica_findings(unhealthy_partitions(pb.ClusterSnapshot(topics=described)))
+
+
+async def audit_apache(
+    session: Session, nodes: pb.ClusterSnapshot, view: Apache, topic: str | None = None
+) -> Audit:
+    """Compares the leaders' offsets with the finished segments.
+
+    Raises:
+        AquiferError: the metadata service failed.
+    """
+    logs = _audited(view)
+    if not logs:
+        return Audit()
+    pages = await session.metadata.list_stored_offsets.within(_LISTING_S)(topic=topic or "")
+    stored = {
+        (each.topic_id_partition.topic_id, each.topic_id_partition.partition): each
+        for page in pages
+        for each in page.partitions
+    }
+    holes = {key: _holes(*each, stored.get(key, StoredOffsets())) for key, each in logs.items()}
+    if any(holes.values()) and view.asked:
+        # Retention may have moved a log start since.
+        for key, (_, log) in _audited(await read_apache(session, nodes, topic)).items():
+            if log.offsets and holes.get(key):
+                holes[key] = without(holes[key], [range(log.offsets.log_start_offset)])
+    findings = [
+        reports.gap_finding(logs[key][1].where.topic, key[1], ranges_text(found))
+        for key, found in holes.items()
+        if found
+    ]
+    return Audit(findings=findings, partitions=len(logs), age_ms=0)
+
+
+def _audited(view: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
+    """Each log with whether its offsets are Kafka's own answer."""
+    return {
+        (topic.topic_id, log.where.partition): (topic.settings is not None, log)
+        for cluster in view.clusters
+        for topic in cluster.topics
+        for log in topic.logs
+        if topic.is_tiered and log.offsets and cluster.uses_metadata_service(log)
+    }
+
+
+def _holes(is_asked: bool, log: ApacheLog, stored: StoredOffsets) -> list[range]:
+    assert log.offsets is not None
+    runs = list(stored.segment_runs)
+    segments = list(map(range, runs[1::3], runs[2::3]))
+    start, end = log.offsets.log_start_offset, log.offsets.local_log_start_offset
+    if not is_asked:
+        # A report may be older than an expiration. The plugin itself finds a gap at the log start.
+        start = max(start, min(runs[1::3], default=end))
+    found = reports.reported_gaps(log.reported) if log.reported else []
+    return merged([*without([range(start, end)], segments), *found])
+
+
+def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
+    by_id = {each.report.broker_id: each for each in cluster.reports}
+    for broker in cluster.brokers:
+        name = reports.broker_name(cluster.cluster_id, broker.broker_id)
+        reported = by_id.get(broker.broker_id)
+        if reported and reports.is_reporting(reported):
+            yield from reports.plugin_findings(reported)
+        if broker.alive:
+            if not (reported and reports.is_reporting(reported)):
+                yield _silence(cluster, broker.broker_id, has_reported=reported is not None)
+        elif reported and not reports.is_reporting(reported):
+            yield reports.silence_finding(reported)
+        else:
+            yield FindingCode.BROKER_DOWN.found(
+                name,
+                f"{name} is down",
+                "start it, or move its replicas with kafka-reassign-partitions.sh",
+            )
+
+
+def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> Finding:
+    name = reports.broker_name(cluster.cluster_id, broker_id)
+    manager = cluster.configs.get(broker_id, {}).get(METADATA_MANAGER, OUR_METADATA_MANAGER)
+    cause, remedy = f"{name} runs, but does not report to this metadata service", _CHECK
+    if manager != OUR_METADATA_MANAGER:
+        cause = f"{name} does not use Aquifer's metadata manager"
+        if has_reported:
+            remedy = f"if it has left Aquifer, run `aquifer kafka forget {shell_arguments(cluster.cluster_id)}`"
+    finding = FindingCode.PLUGIN_SILENT.found(
+        name, f"{cause}, so its lag and failing copies are unknown", remedy
+    )
+    return finding if has_reported else replace(finding, severity=Severity.WARNING)
+
+
+def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
+    if paused := [each for each in cluster.topics if each.is_copy_disabled]:
+        yield FindingCode.TIERING_PAUSED.found(
+            "tiering",
+            f"copying is off for {counted(len(paused), 'topic')} of Apache Kafka, such as {paused[0].name}",
+            "their local logs grow until you set remote.log.copy.disable=false with kafka-configs.sh",
+            _names([log for each in paused for log in each.logs]),
+        )
+    for each in cluster.topics:
+        if each.is_left:
+            options = f"--topic-id={shell_word(each.topic_id)} --heal --bootstrap HOST:PORT"
+            yield FindingCode.SEGMENTS_LEFT.found(
+                each.name,
+                f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {each.name}, but it still has segments",
+                f"delete them with `aquifer scrub {shell_arguments(each.name, options=options)}`",
+            )
+
+
+def _names(logs: Sequence[ApacheLog]) -> Iterator[tuple[str, int]]:
+    return ((each.where.topic, each.where.partition) for each in logs)

@@ -1,0 +1,236 @@
+"""Names what is missing or harmful for tiering in the settings of a running Apache Kafka cluster."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_first
+from aquifer_core.text.amounts import as_bytes
+from aquifer_rpc import kafka_reports as reports
+
+from aquifer_admin.apache.asking import ask_broker_configs, connect_to_apache
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.states import state_of, tiered_logs
+from aquifer_admin.apache.view import (
+    METADATA_MANAGER,
+    OUR_METADATA_MANAGER,
+    Apache,
+    ApacheCluster,
+    ApacheTopic,
+)
+from aquifer_admin.cluster.reports import read_kafka_topics
+from aquifer_admin.cluster.retention import kafka_configs_command
+from aquifer_admin.health.processes import failed_check
+from aquifer_admin.health.tiering import tiering_findings
+from aquifer_admin.output.errors import UsageError
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Role
+
+_ENABLE: Final = "remote.log.storage.system.enable"
+_STORAGE_MANAGER: Final = "remote.log.storage.manager.class.name"
+_OUR_STORAGE_MANAGER: Final = "io.aquifer.kafka.GrpcRemoteStorageManager"
+_JAR: Final = "/opt/aquifer/aquifer-kafka-plugin.jar"
+_MIGRATE: Final = (
+    'this cluster already tiers, so follow "Move to Aquifer" in deploy/kafka/README.md'
+)
+_MIB: Final = 1 << 20
+
+
+class _Range(NamedTuple):
+    """The harmless values of a broker's setting."""
+
+    least: int
+    most: int | None
+    advised: int
+    effect: str
+    severity: Severity = Severity.WARNING
+
+
+# fmt: off
+_RANGES: Final = {
+    "remote.log.metadata.custom.metadata.max.bytes": _Range(128, None, 128, "stops copying for good at the first segment with more", Severity.ERROR),
+    "remote.log.manager.task.interval.ms": _Range(0, 600_000, 30_000, "lets rolled segments wait that long for their copy"),
+    "log.retention.check.interval.ms": _Range(0, 3_600_000, 300_000, "keeps copied segments on disks for that long"),
+    "remote.fetch.max.wait.ms": _Range(500, None, 500, "ends fetches before an object store usually responds"),
+    "remote.log.reader.threads": _Range(4, None, 10, "makes cold reads wait for each other"),
+    "remote.log.index.file.cache.total.size.bytes": _Range(64 * _MIB, None, 1 << 30, "makes cold reads download their indexes again and again"),
+    "remote.log.manager.copy.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "lets disks fill faster than segments are copied"),
+    "remote.log.manager.fetch.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "all but stops cold reads"),
+}
+# fmt: on
+
+
+class _Problem(NamedTuple):
+    """What some brokers have in common. `cause` follows their names."""
+
+    key: str
+    cause: str
+    remedy: str
+    severity: Severity = Severity.ERROR
+    code: FindingCode = FindingCode.KAFKA_SETTING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Checked:
+    """A cluster, and the findings, errors first."""
+
+    cluster: ApacheCluster
+    findings: Sequence[Finding]
+
+
+async def check_kafka(session: Session) -> Checked:
+    """Checks the cluster at `--bootstrap`.
+
+    Raises:
+        UsageError: the option is missing, or names the broker nodes.
+        AquiferError: Kafka or the metadata service cannot be asked.
+    """
+    nodes = await session.metadata.snapshot()
+    async with connect_to_apache(session, nodes) as kafka:
+        if kafka is None:
+            raise UsageError(
+                "this command applies only to Apache Kafka; name its brokers with --bootstrap"
+            )
+        answers = await ask_broker_configs(kafka, kafka.brokers)
+    view = await read_apache(session, nodes, logs=False)
+    if (cluster := view.asked) is None:
+        assert view.problem is not None
+        raise view.problem
+    configs = {key: each for key, each in answers.items() if not isinstance(each, AquiferError)}
+    findings = [
+        FindingCode.CHECK_FAILED.found(f"broker {key}", each.message, "")
+        for key, each in answers.items()
+        if isinstance(each, AquiferError)
+    ]
+    findings += broker_findings(cluster, configs)
+    max_segment_bytes = None
+    try:
+        storage = await session.storage.get_capabilities()
+        max_segment_bytes = storage.max_segment_bytes
+        if not storage.verifies_store:
+            findings.append(_unverified_store())
+    except AquiferError as error:
+        findings.append(failed_check("storage", Role.STORAGE, error))
+    findings += topic_findings(cluster.topics, max_segment_bytes)
+    findings += await _unreadable_segments(session, cluster)
+    rows = (state_of(*each) for each in tiered_logs(Apache(clusters=[cluster])))
+    findings += tiering_findings(
+        [each for each in rows if each.failing_task and not each.state.paused]
+    )
+    return Checked(cluster=cluster, findings=errors_first(findings))
+
+
+def broker_findings(
+    cluster: ApacheCluster, configs: Mapping[int, Mapping[str, str]]
+) -> Iterator[Finding]:
+    """One for each problem, with all brokers that have it."""
+    reporting = {each.report.broker_id for each in cluster.reports if reports.is_reporting(each)}
+    tiers = any(each.is_tiered for each in cluster.topics)
+    brokers = defaultdict(list)
+    for broker_id, own in sorted(configs.items()):
+        for problem in _problems(own, tiers=tiers, is_reporting=broker_id in reporting):
+            brokers[problem].append(str(broker_id))
+    for problem, ids in brokers.items():
+        cause = f"broker{'s' * (len(ids) > 1)} {', '.join(ids)}: {problem.cause}"
+        found = problem.code.found(problem.key, cause, problem.remedy)
+        yield replace(found, severity=problem.severity)
+    if down := [str(each.broker_id) for each in cluster.brokers if not each.alive]:
+        cause = f"the settings of broker {', '.join(down)} are not checked"
+        yield FindingCode.CHECK_SKIPPED.found("brokers", cause, "start it, and repeat")
+
+
+def topic_findings(
+    topics: Sequence[ApacheTopic], max_segment_bytes: int | None
+) -> Iterator[Finding]:
+    """Settings under which a tiered topic is not copied, or frees no disk."""
+    if not any(each.is_tiered and not each.is_gone for each in topics):
+        command = kafka_configs_command(
+            "TOPIC", {"remote.storage.enable": True, "local.retention.ms": 3_600_000}
+        )
+        yield _warning("topics", "no topic is tiered yet", f"run {command}")
+    for topic in topics:
+        if not topic.is_tiered or (settings := topic.settings) is None:
+            continue
+        name, segment_bytes = topic.name, settings["segment.bytes"]
+        if max_segment_bytes and segment_bytes > max_segment_bytes:
+            yield FindingCode.KAFKA_SETTING.found(
+                name,
+                f"topic {name} has segments of {as_bytes(segment_bytes)}, and storage refuses those above {as_bytes(max_segment_bytes)}",
+                f"run {kafka_configs_command(name, {'segment.bytes': max_segment_bytes})}",
+            )
+        if advice := settings.advice(name, is_apache_kafka=True):
+            yield _warning(name, advice, "")
+
+
+def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) -> Iterator[_Problem]:
+    is_on = configs.get(_ENABLE) == "true"
+    if not is_on:
+        remedy = f"add `{_ENABLE}=true` to server.properties, also on dedicated controllers"
+        yield _Problem(_ENABLE, "tiering is off", remedy)
+    for key, ours, prefix, endpoints in (
+        (_STORAGE_MANAGER, _OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
+        (METADATA_MANAGER, OUR_METADATA_MANAGER, "rlmm.config.", "aquifer.metadata.endpoints=HOST:7200"),
+    ):  # fmt: skip
+        base = key.removesuffix("class.name")
+        address = configs.get(f"{base}impl.prefix", prefix) + endpoints
+        if (given := configs.get(key)) != ours:
+            lines = f"add `{key}={ours}`, `{base}class.path={_JAR}` and `{address}` to server.properties"
+            # Kafka's own metadata manager works with Aquifer's storage manager.
+            works = is_on and configs.get(_STORAGE_MANAGER) == _OUR_STORAGE_MANAGER
+            yield _Problem(
+                key,
+                f"{key} is {given or 'not set'}"
+                + ", so Aquifer does not know the segments" * works,
+                _MIGRATE if tiers else lines,
+                Severity.WARNING if works else Severity.ERROR,
+            )
+        elif (name := address.partition("=")[0]) not in configs:
+            yield _Problem(name, f"{name} is not set", f"add `{address}` to server.properties")
+        elif key == METADATA_MANAGER and is_on and not is_reporting:
+            yield _Problem(
+                name,
+                "the plugin does not report to this metadata service",
+                f"check `{address}` with `java -jar {_JAR} check server.properties` on the broker, or upgrade the jar",
+                code=FindingCode.PLUGIN_SILENT,
+            )
+    for key, allowed in _RANGES.items():
+        text = configs.get(key, "")
+        if text.isdecimal() and not allowed.least <= int(text) <= (allowed.most or int(text)):
+            remedy = f"set `{key}={allowed.advised}` in server.properties"
+            yield _Problem(key, f"{key}={text} {allowed.effect}", remedy, allowed.severity)
+
+
+async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list[Finding]:
+    """Segments of a previous plugin, on brokers that no longer have it."""
+    unable = {
+        topic.topic_id
+        for each in cluster.reports
+        if reports.is_reporting(each) and each.report.reads_only_own_segments
+        for topic in each.report.topics
+    }
+    stored = await read_kafka_topics(session.metadata, with_counts=True) if unable else ()
+    return [
+        FindingCode.KAFKA_SETTING.found(
+            each.name,
+            f"topic {each.name} has {counted(each.other_plugin_segments, 'segment')} of another storage plugin, which its brokers cannot read",
+            "add `rsm.config.aquifer.previous.class.name=CLASS` and `rsm.config.aquifer.previous.class.path=PATH` to server.properties",
+        )
+        for each in stored
+        if each.other_plugin_segments and each.topic_id in unable
+    ]
+
+
+def _unverified_store() -> Finding:
+    return _warning(
+        "storage",
+        "the storage service would not notice a wrong bucket, nor finish a deletion whose broker is lost",
+        "set `AQUIFER_STORAGE_METADATA__ENDPOINTS=HOST:7200` for it",
+    )
+
+
+def _warning(subject: str, cause: str, remedy: str) -> Finding:
+    found = FindingCode.KAFKA_SETTING.found(subject, cause, remedy)
+    return replace(found, severity=Severity.WARNING)

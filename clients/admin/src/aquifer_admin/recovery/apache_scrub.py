@@ -1,0 +1,204 @@
+"""Compares the segments of an Apache Kafka topic with the store. Kafka has no manager, and cannot be told to copy a segment again."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.manager.v1.remote_log_manager_service_pb2 import TaskAction
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer_core.errors import (
+    CorruptDataError,
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+)
+from aquifer_core.runtime.clock import SystemClock
+
+from aquifer_admin.apache.asking import connect_to_apache, is_unknown_to_all
+from aquifer_admin.apache.lookup import logs_of
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.apache.view import Apache, ApacheLog, ApacheTopic
+from aquifer_admin.cluster.lookup import read_segments
+from aquifer_admin.cluster.topic_lookup import stored_segments
+from aquifer_admin.health.apache_kafka import audit_apache
+from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
+from aquifer_admin.segments.each_segment import is_of_another_plugin
+from aquifer_admin.segments.lookup import FINISHED, find_manifest
+from aquifer_admin.segments.verification import Verified, verify_segments
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.in_turn import in_turn
+
+_Segment = segment_pb2.RemoteLogSegmentMetadata
+
+_DELETING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
+_DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
+_REMOVE: Final = "remove"
+_PARTITION_DELETED: Final = "PARTITION_DELETED"
+_PROOF_MS: Final = 1_000
+"""How long Kafka's word holds."""
+_GIVE_UP: Final = "give up the records up to their last offset with kafka-delete-records.sh"
+
+
+async def scrub_apache(
+    session: Session,
+    nodes: cluster_pb2.ClusterSnapshot,
+    found: tuple[ApacheTopic, Apache],
+    partition: int | None,
+    options: ScrubOptions,
+) -> Scrubbed:
+    """Scrubs one partition, or all. `found` is the answer of `find_apache_topic`.
+
+    Raises:
+        InvalidRequestError: a loss is to be accepted.
+        PreconditionError: something is to be healed on the word of another cluster, or of none.
+        AquiferError: every partition failed.
+    """
+    topic, view = found
+    if options.accept_loss:
+        raise InvalidRequestError(
+            f"--accept-loss applies only to broker nodes; restore the objects of Apache Kafka's lost segments, or {_GIVE_UP}"
+        )
+    asked = view.asked
+    if options.heal and asked and topic.cluster_id not in ("", asked.cluster_id):
+        raise PreconditionError(
+            f"topic {topic.name!r} belongs to cluster {topic.cluster_id}, but --bootstrap leads to {asked.cluster_id};"
+            " nothing was changed",
+            reason=ErrorReason.CLUSTER_MISMATCH,
+        )
+    logs = logs_of(topic, partition)
+    answers, failed = await in_turn(logs, lambda log: _scrub(session, topic, log, options))
+    findings = [each for answer in answers for each in answer.findings]
+    if options.heal:
+        findings = await _heal(session, nodes, topic, findings)
+    own = [
+        replace(each, topics=[replace(topic, logs=logs)])
+        for each in view.clusters
+        if each.cluster_id == topic.cluster_id
+    ]
+    audit = await audit_apache(session, nodes, Apache(clusters=own), topic.name)
+    errors = [(log.where.partition, error) for log, error in failed]
+    return Scrubbed(
+        findings=findings,
+        errors=errors + [each for answer in answers for each in answer.errors],
+        truncated=(),
+        audit=audit.findings,
+        other_plugin_segments=sum(each.other_plugin_segments for each in answers),
+        lost_remedy=f"Restore the objects, or {_GIVE_UP}.",
+    )
+
+
+async def _scrub(
+    session: Session, topic: ApacheTopic, log: ApacheLog, options: ScrubOptions
+) -> Scrubbed:
+    where = log.where
+    # The store first: a segment is in metadata before it has objects.
+    prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
+    stored = [each.metadata for each in await stored_segments(session, prefix, options.timeout_s)]
+    listed = await read_segments(session.metadata, where)
+    known = {each.segment_id.id for each in listed}
+    findings = [await _extra(session, each) for each in stored if each.segment_id.id not in known]
+    checked = [each for each in listed if each.state == FINISHED]
+    if topic.is_left:
+        checked = []
+        findings += [_removable(each, _PARTITION_DELETED) for each in listed]
+    outcomes = await verify_segments(session, checked, lambda *_: None, shallow=options.shallow)
+    findings += [await _damaged(session, each) for each in outcomes.results if each.findings]
+    return Scrubbed(
+        findings=[(where.partition, each) for each in findings if each is not None],
+        errors=[(where.partition, error) for _, error in outcomes.errors],
+        truncated=(),
+        other_plugin_segments=len(outcomes.of_another_plugin),
+    )
+
+
+async def _damaged(session: Session, verified: Verified) -> TaskAction:
+    first = verified.findings[0]
+    action, reason = "corrupt", f"CHECKSUM_MISMATCH {first.part}"
+    with suppress(CorruptDataError, PreconditionError):
+        if await find_manifest(session, verified.segment) is None:
+            action, reason = "missing", "NOT_IN_STORE"
+    return TaskAction(segment=verified.segment, action=action, reason=reason, detail=first.message)
+
+
+async def _extra(session: Session, segment: _Segment) -> TaskAction | None:
+    """For a stored segment that metadata does not list."""
+    events = (await session.metadata.get_segment_history(segment_id=segment.segment_id)).events
+    if events and events[-1].to_state != _DELETED:
+        return None
+    with suppress(CorruptDataError):
+        if await find_manifest(session, segment) is None:
+            return None
+    if events:
+        return _removable(segment, "DELETED_IN_METADATA")
+    return TaskAction(segment=segment, action="extra", reason="MAY_BE_THE_ONLY_COPY")
+
+
+def _removable(segment: _Segment, reason: str) -> TaskAction:
+    return TaskAction(segment=segment, action="extra", reason=reason, remedy=_REMOVE)
+
+
+async def _heal(
+    session: Session,
+    nodes: cluster_pb2.ClusterSnapshot,
+    topic: ApacheTopic,
+    findings: Sequence[tuple[int, TaskAction]],
+) -> list[tuple[int, TaskAction]]:
+    """Removes what is proven unwanted. Newest first, so that Kafka finds no hole if it tiers the topic again meanwhile."""
+    checked_ms = None
+    for _, each in reversed(findings):
+        if each.remedy != _REMOVE:
+            continue
+        now_ms, segment = SystemClock().now_ms(), each.segment
+        is_listed = each.reason == _PARTITION_DELETED
+        if is_listed and (checked_ms is None or not 0 <= now_ms - checked_ms < _PROOF_MS):
+            await _require_unwanted(session, nodes, topic)
+            checked_ms = SystemClock().now_ms()
+        if is_listed:
+            if await is_of_another_plugin(session, segment):
+                each.detail = (
+                    "another plugin wrote it; delete its objects from that plugin's bucket"
+                )
+            await _move(session, segment, _DELETING)
+        await session.storage.delete_log_segment_data(metadata=segment)
+        if is_listed:
+            await _move(session, segment, _DELETED)
+        each.healed = True
+    return list(findings)
+
+
+async def _require_unwanted(
+    session: Session, nodes: cluster_pb2.ClusterSnapshot, topic: ApacheTopic
+) -> None:
+    """Only the topic's own cluster can say that it is deleted, or no longer tiered."""
+    view = await read_apache(session, nodes, topic.name, logs=False)
+    owned = view.asked.topics if view.asked and view.asked.cluster_id == topic.cluster_id else ()
+    if now := next(
+        (each for each in owned if each.topic_id == topic.topic_id and each.is_left), None
+    ):
+        async with connect_to_apache(session, nodes) as kafka:
+            is_owner = kafka is not None and kafka.cluster_id == topic.cluster_id
+            if (
+                kafka
+                and is_owner
+                and (not now.is_gone or await is_unknown_to_all(kafka, topic.topic_id))
+            ):
+                return
+    raise view.problem or PreconditionError(
+        f"cluster {topic.cluster_id} has not confirmed that it no longer tiers topic {topic.topic_id}, so its segments"
+        " stay; name its brokers with --bootstrap, as a user who may describe the topic",
+        reason=ErrorReason.CLUSTER_MISMATCH,
+    )
+
+
+async def _move(session: Session, segment: _Segment, state: int) -> None:
+    update = segment_pb2.RemoteLogSegmentMetadataUpdate(
+        segment_id=segment.segment_id,
+        event_timestamp_ms=SystemClock().now_ms(),
+        custom_metadata=segment.custom_metadata if segment.HasField("custom_metadata") else None,
+        state=segment_pb2.RemoteLogSegmentState.ValueType(state),
+        broker_id=segment.broker_id,
+        reason="scrub: no longer tiered",
+    )
+    await session.metadata.update_remote_log_segment_metadata(update=update)

@@ -1,0 +1,60 @@
+"""The options and the result of a scrub."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding
+
+from aquifer_admin.recovery.losses import LostRecords
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScrubOptions:
+    """The options of `aquifer scrub`. `accept_loss` needs `heal`, and `timeout_s` is per partition."""
+
+    heal: bool
+    accept_loss: bool
+    shallow: bool
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scrubbed:
+    """What a scrub has found.
+
+    Attributes:
+        findings, errors: of segments, each with its partition.
+        truncated: the partitions that have more findings.
+        wal: None if the topic cannot have WAL files.
+        audit: None for a partition that was named by topic id, since its topic may be deleted.
+        accepted: all gaps that an operator has accepted, now or before.
+        other_plugin_segments: those that were left out because Aquifer's store never had them.
+        lost_remedy: what to do about lost records, if they cannot be accepted with this command.
+    """
+
+    findings: Sequence[tuple[int, manager_pb2.TaskAction]]
+    errors: Sequence[tuple[int, AquiferError]]
+    truncated: Sequence[int]
+    wal: Sequence[LostRecords] | None = None
+    audit: Sequence[Finding] | None = None
+    accepted: Sequence[Gap] = ()
+    other_plugin_segments: int = 0
+    lost_remedy: str | None = None
+
+    @property
+    def ok(self) -> bool:
+        """Whether everything was checked, and no problem remains."""
+        return (
+            not (self.errors or self.truncated or self.wal)
+            and all(each.healed for _, each in self.findings)
+            and not any(each.is_error for each in self.audit or ())
+        )
+
+    @property
+    def has_loss_to_accept(self) -> bool:
+        """Whether records of an existing topic stay unreadable."""
+        unhealed = any(not each.healed and each.action != "extra" for _, each in self.findings)
+        return self.audit is not None and (unhealed or bool(self.wal))

@@ -1,0 +1,270 @@
+"""Explains the segments of Apache Kafka's partitions, with the reasons that a manager gives for the broker nodes."""
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb2
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    ErrorReason,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.text.amounts import as_bytes, as_duration
+
+from aquifer_admin.apache.view import ApacheLog, ApacheTopic
+from aquifer_admin.cluster.lookup import in_parallel, read_segments
+from aquifer_admin.cluster.retention import Limit
+from aquifer_admin.output.values import counted
+from aquifer_admin.segments.each_segment import is_of_another_plugin
+from aquifer_admin.segments.explanations import Explanation, explanation
+from aquifer_admin.segments.lookup import FINISHED, find_manifest
+from aquifer_admin.services.connection import Session
+
+_Segment = segment_pb2.RemoteLogSegmentMetadata
+
+_COPYING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
+_MOST_UNFINISHED: Final = 10
+_NO_SETTINGS: Final = "--bootstrap adds the topic's settings"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Evidence:
+    topic: ApacheTopic
+    log: ApacheLog
+    offsets: kafka_pb2.ReportedLog
+    segments: Sequence[_Segment]
+    now_ms: int
+
+    def answer(
+        self, question: str, reason: str, text: str, offsets: range, task: int = 0
+    ) -> Explanation:
+        """With the failures of a `KafkaTask`, if one is given."""
+        message = manager_pb2.Explanation(
+            question=manager_pb2.WhyQuestion.Value(f"WHY_QUESTION_{question}"),
+            reason=manager_pb2.WhyReason.Value(f"WHY_REASON_{reason}"),
+            text=text,
+            start_offset=offsets.start,
+            end_offset=offsets.stop - 1,
+        )
+        if failure := self.failure(task):
+            message.text += (
+                f" {counted(failure.count, 'attempt')} failed: {failure.error or failure.reason}"
+            )
+            message.for_ms = failure.for_ms
+            message.last_error_reason, message.last_error = failure.reason, failure.error
+        return explanation(self.log.where.partition, message)
+
+    def failure(self, task: int) -> kafka_pb2.ReportedFailure | None:
+        failures = self.log.reported.state.failures if self.log.reported else ()
+        return next((each for each in failures if each.task == task), None)
+
+    def holding(self, offset: int) -> list[_Segment]:
+        return [each for each in self.segments if each.start_offset <= offset <= each.end_offset]
+
+
+async def explain_apache(
+    session: Session,
+    topic: ApacheTopic,
+    logs: Sequence[ApacheLog],
+    *,
+    offset: int | None = None,
+    segment: str | None = None,
+) -> list[Explanation]:
+    """Explains an offset, a remote segment, or each part of the local log and the oldest remote segment.
+
+    Raises:
+        RemoteResourceNotFoundError: metadata does not have the segment.
+    """
+    answers = await in_parallel(_explain(session, topic, each, offset, segment) for each in logs)
+    return [one for each in answers for one in each]
+
+
+async def _explain(
+    session: Session, topic: ApacheTopic, log: ApacheLog, offset: int | None, segment: str | None
+) -> list[Explanation]:
+    segments = await read_segments(session.metadata, log.where)
+    offsets = log.offsets or kafka_pb2.ReportedLog()
+    facts = _Evidence(
+        topic=topic, log=log, offsets=offsets, segments=segments, now_ms=SystemClock().now_ms()
+    )
+    if segment is not None:
+        chosen = [each for each in segments if each.segment_id.id == segment]
+        if not chosen:
+            raise RemoteResourceNotFoundError(
+                f"metadata has no segment {segment} of {topic.name}-{log.where.partition}",
+                reason=ErrorReason.SEGMENT_NOT_FOUND,
+            )
+        offset = min(max(chosen[0].start_offset, offsets.log_start_offset), chosen[0].end_offset)
+    elif offset is not None:
+        chosen = facts.holding(offset)
+    else:
+        chosen = [each for each in segments if each.state != FINISHED][:_MOST_UNFINISHED]
+        chosen += [each for each in segments if each.state == FINISHED][:1]
+    remote = [replace(_not_deleted(facts, each), segment_id=each.segment_id.id) for each in chosen]
+    if log.offsets is None:
+        text = "no broker reports that it leads the partition; see `aquifer status`"
+        return [facts.answer("STILL_LOCAL", "LEADER_UNKNOWN", text, range(0)), *remote]
+    local = [
+        each
+        for each in _still_local(facts)
+        if offset is None or each.start_offset <= offset <= (each.end_offset or 0)
+    ]
+    if offset is None and offsets.log_start_offset < offsets.local_log_start_offset:
+        offset = offsets.log_start_offset
+    return [*local, *remote, *([] if offset is None else [await _reading(session, facts, offset)])]
+
+
+def _still_local(facts: _Evidence) -> Iterator[Explanation]:
+    log, settings = facts.offsets, facts.topic.settings
+    start, end = log.local_log_start_offset, facts.log.end_offset
+    if not facts.topic.is_tiered:
+        text = "remote.storage.enable is false"
+        yield facts.answer("STILL_LOCAL", "TIERING_DISABLED", text, range(start, end))
+        return
+    uncopied = max(start, log.highest_remote_offset + 1)
+    if start < uncopied:
+        yield facts.answer("STILL_LOCAL", *_copied(facts, start), range(start, uncopied))
+    active = max(uncopied, log.active_offset)
+    if uncopied < active:
+        task = kafka_pb2.KAFKA_TASK_COPY
+        yield facts.answer("STILL_LOCAL", *_rolled(facts, uncopied), range(uncopied, active), task)
+    text = "it is the active segment; only rolled segments are copied"
+    if facts.log.reported is None:
+        text = "these records are not copied yet. The leader's plugin does not report whether their segments have rolled"
+    if settings is not None:
+        text += (
+            f". A segment rolls at {as_bytes(settings['segment.bytes'])} (segment.bytes), or with"
+            f" the first record after {as_duration(settings['segment.ms'])} (segment.ms)"
+        )
+    yield facts.answer("STILL_LOCAL", "ACTIVE_SEGMENT", text, range(active, end))
+
+
+def _copied(facts: _Evidence, offset: int) -> tuple[str, str]:
+    if facts.topic.settings is None:
+        return (
+            "LOCAL_RETENTION_NOT_REACHED",
+            f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}",
+        )
+    limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
+    if any(_is_due(facts, each, limit, local_bytes) for each in facts.holding(offset)):
+        text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
+        return "LOCAL_RETENTION_DUE", text
+    return "LOCAL_RETENTION_NOT_REACHED", f"it is remote, and local retention is {limit.text}"
+
+
+def _rolled(facts: _Evidence, offset: int) -> tuple[str, str]:
+    log, reported = facts.offsets, facts.log.reported
+    waits = f"{counted(log.copy_lag_segments, 'rolled segment')} of {as_bytes(log.copy_lag_bytes)}"
+    if facts.topic.is_copy_disabled:
+        return "COPY_DISABLED", "remote.log.copy.disable is true."
+    if facts.failure(kafka_pb2.KAFKA_TASK_COPY):
+        return "COPY_FAILING", f"the copy of {waits} fails."
+    if reported and reported.state.loading_ms:
+        return (
+            "METADATA_UNREACHABLE",
+            "the plugin is still loading the partition's segment metadata",
+        )
+    if any(each.state == _COPYING for each in facts.holding(offset)):
+        return "COPYING", f"the first of {waits} is being uploaded"
+    if log.last_stable_offset < log.active_offset:
+        return (
+            "NOT_STABLE",
+            f"the last stable offset is {log.last_stable_offset}, and only segments below it are copied",
+        )
+    text = f"the next run of Kafka's copy task takes {waits} (remote.log.manager.task.interval.ms)"
+    if facts.topic.is_copy_delayed:
+        text += ", once they have reached remote.copy.lag.ms or remote.copy.lag.bytes"
+    elif facts.topic.settings is None:
+        text += f", unless copying is off; {_NO_SETTINGS}"
+    return "WAITING_FOR_NEXT_RUN", text
+
+
+def _not_deleted(facts: _Evidence, segment: _Segment) -> Explanation:
+    offsets = range(segment.start_offset, segment.end_offset + 1)
+    if facts.topic.is_left or not facts.topic.is_tiered:
+        text = "Kafka no longer tiers the topic; see `aquifer status`"
+        return facts.answer("NOT_DELETED", "PARTITION_DELETION", text, offsets)
+    if segment.state == _COPYING:
+        text = "its copy has not finished; Kafka deletes it if it has given up"
+        return facts.answer("NOT_DELETED", "COPY_NOT_FINISHED", text, offsets)
+    settings = facts.topic.settings
+    limit = settings.total if settings else Limit()
+    total_bytes = facts.offsets.local_only_bytes + sum(
+        each.segment_size_bytes
+        for each in facts.segments
+        if each.state == FINISHED and each.start_offset >= segment.start_offset
+    )
+    is_due = offsets.stop <= facts.offsets.log_start_offset or _is_due(
+        facts, segment, limit, total_bytes
+    )
+    if segment.state != FINISHED or is_due:
+        reason = "DELETION_DUE" if segment.state == FINISHED else "DELETION_PENDING"
+        task = kafka_pb2.KAFKA_TASK_EXPIRATION
+        text = "the next run of Kafka's expiration task deletes it."
+        reason = "DELETION_FAILING" if facts.failure(task) else reason
+        return facts.answer("NOT_DELETED", reason, text, offsets, task)
+    if settings is not None and limit == Limit():
+        return facts.answer("NOT_DELETED", "RETENTION_UNLIMITED", "retention is unlimited", offsets)
+    text = f"its newest record is {as_duration(max(0, _age_ms(facts, segment)))} old; "
+    text += f"retention is {limit.text}" if settings else _NO_SETTINGS
+    return facts.answer("NOT_DELETED", "RETENTION_NOT_REACHED", text, offsets)
+
+
+def _is_due(facts: _Evidence, segment: _Segment, limit: Limit, log_bytes: int) -> bool:
+    is_too_large = (
+        math.isfinite(limit.size_bytes)
+        and log_bytes - segment.segment_size_bytes >= limit.size_bytes
+    )
+    return is_too_large or _age_ms(facts, segment) > limit.age_ms
+
+
+def _age_ms(facts: _Evidence, segment: _Segment) -> int:
+    newest_ms = segment.max_timestamp_ms
+    return facts.now_ms - (newest_ms if newest_ms >= 0 else segment.event_timestamp_ms)
+
+
+async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanation:
+    log, at = facts.offsets, range(offset, offset + 1)
+    held = [each for each in facts.holding(offset) if each.state == FINISHED]
+    if offset < log.log_start_offset:
+        reason, text = "BELOW_LOG_START", f"the log starts at {log.log_start_offset}"
+    elif offset >= facts.log.end_offset:
+        reason, text = "ABOVE_LOG_END", f"the log ends at {facts.log.end_offset}"
+    elif offset >= log.local_log_start_offset:
+        reason, text = "READ_LOCALLY", "it is read from the broker's disk"
+    elif not held:
+        reason, text = (
+            "NO_SEGMENT",
+            "the metadata service has no finished segment with it; see `aquifer status`",
+        )
+    else:
+        found = facts.answer("UNREADABLE", *await _stored(session, facts, held[-1]), at)
+        return replace(found, segment_id=held[-1].segment_id.id)
+    return facts.answer("UNREADABLE", reason, text, at)
+
+
+async def _stored(session: Session, facts: _Evidence, segment: _Segment) -> tuple[str, str]:
+    failure = facts.failure(kafka_pb2.KAFKA_TASK_READ)
+    try:
+        manifest = await find_manifest(session, segment)
+        if manifest is None and not await is_of_another_plugin(session, segment):
+            return "OBJECTS_MISSING", "the segment is in metadata, but not in the store"
+    except CorruptDataError as error:
+        return "OBJECTS_CORRUPT", error.message
+    except AquiferError as error:
+        return "STORE_UNREACHABLE", error.message
+    if failure and failure.offset == segment.end_offset:
+        return (
+            "OBJECTS_CORRUPT" if manifest else "OBJECTS_MISSING",
+            f"the broker cannot read it: {failure.error}",
+        )
+    return (
+        "READABLE",
+        "its objects are in the store" if manifest else "the previous storage plugin serves it",
+    )
