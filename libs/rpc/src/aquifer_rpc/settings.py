@@ -82,7 +82,7 @@ class GrpcServerSettings(Group):
     """gRPC server settings."""
 
     listen: str = "127.0.0.1:0"
-    """Address as host:port; port 0 takes a free one."""
+    """Address as host:port; port 0 takes a free one, and so does a default whose port is taken."""
     tls: TlsServerSettings | None = None
     """Unset: plaintext."""
     auth: AuthSettings | None = None
@@ -220,7 +220,7 @@ class ServiceSettings(BaseSettings):
     )
 
     well_known_address: ClassVar[str | None] = None
-    """Where the service's program listens unless `GRPC__LISTEN` is set. A server within another program takes a free port."""
+    """Where the service's program listens unless `GRPC__LISTEN` is set or the port is taken. A server within another program takes a free port."""
 
     grpc: GrpcServerSettings = GrpcServerSettings()
     """gRPC server settings."""

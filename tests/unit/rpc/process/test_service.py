@@ -1,4 +1,5 @@
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -10,13 +11,13 @@ from aquifer_metadata.settings import MetadataSettings
 from aquifer_storage.settings import StorageSettings
 
 SCRIPT = """
-import asyncio, sys
+import asyncio, os, sys
 from aquifer_rpc.process.service import run_service
 from aquifer_rpc.settings import ServiceSettings
 from aquifer_core.errors import InvalidConfigurationError
 
 class Settings(ServiceSettings):
-    well_known_address = "127.0.0.1:7100"
+    well_known_address = os.environ.get("WELL_KNOWN")
 
 async def main(settings):
     if "address" in sys.argv:
@@ -54,16 +55,29 @@ def test_a_service_runs_on_uvloop_where_it_is_installed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("variables", "address"),
     [
-        ({}, "127.0.0.1:7100"),
-        ({"AQUIFER_UNIT_GRPC__REFLECTION": "false"}, "127.0.0.1:7100"),
+        ({}, None),
+        ({"AQUIFER_UNIT_GRPC__REFLECTION": "false"}, None),
         ({"AQUIFER_UNIT_GRPC__LISTEN": "127.0.0.1:0"}, "127.0.0.1:0"),
         ({"aquifer_unit_grpc": '{"listen": "127.0.0.2:1"}'}, "127.0.0.2:1"),
     ],
 )
 def test_a_program_takes_its_well_known_address_unless_it_is_given_one(
-    tmp_path: Path, variables: dict[str, str], address: str
+    tmp_path: Path, variables: dict[str, str], address: str | None
 ) -> None:
-    assert run(tmp_path, "address", **variables).stdout == f"{address}\n"
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        known = f"127.0.0.1:{reserved.getsockname()[1]}"
+        assert (
+            run(tmp_path, "address", WELL_KNOWN=known, **variables).stdout
+            == f"{address or known}\n"
+        )
+
+
+def test_a_second_copy_takes_a_free_port(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as first:
+        known = f"127.0.0.1:{first.getsockname()[1]}"
+        assert run(tmp_path, "address", WELL_KNOWN=known).stdout == "127.0.0.1:0\n"
 
 
 def test_the_settings_of_a_service_still_ask_for_a_free_port() -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -96,6 +97,11 @@ def _program_settings(settings_type: type[S], prefix: str) -> S:
     settings = load_settings(settings_type, prefix)
     address = settings_type.well_known_address
     if address is None or is_in_environment(settings_type, prefix, "grpc", "listen"):
+        return settings
+    host, _, port = address.rpartition(":")
+    try:
+        socket.create_server((host, int(port))).close()
+    except OSError:  # a second copy on this host
         return settings
     grpc = settings.grpc.model_copy(update={"listen": address})
     return settings.model_copy(update={"grpc": grpc})
