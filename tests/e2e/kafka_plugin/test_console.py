@@ -1,9 +1,14 @@
-"""The console shows what Apache Kafka has tiered through the plugin."""
+"""The console beside Apache Kafka, in a real browser."""
+
+import asyncio
 
 import pytest
 from aquifer_standalone.ports import hold_port
+from confluent_kafka import Consumer, TopicPartition
 from fixtures.apache_kafka.cluster import KAFKA_GROUP
+from fixtures.apache_kafka.operator import Operator
 from fixtures.clients.kafka_traffic import records_of
+from fixtures.stack.browser import browser_page, check_forms
 from fixtures.stack.console import running_console
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
@@ -17,15 +22,37 @@ def endpoints(kafka_suite):
         yield running | {"manager": f"127.0.0.1:{port.number}"}
 
 
-async def test_a_tiered_topic_has_a_bar_and_segments_with_their_history(endpoints, kafka_topics):
-    topic = await kafka_topics(batches=1)
-    await topic.produce(records_of(3))
-    await topic.until_cold()
-    segments = [str(each.segment_id.id) for each in await topic.segments(0)]
+def commit(bootstrap, topic, offset):
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": f"of-{topic}"})
+    try:
+        consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
+    finally:
+        consumer.close()
+
+
+async def test_from_the_overview_to_where_the_records_are(endpoints, kafka_suite, kafka_topics):
+    cluster_id = await Operator(kafka_suite).forget_other_clusters()
+    topic = await kafka_topics()
+    await topic.produce(records_of(4))
+    await topic.until_offsets(local_start=3, tiered=2)
+    await asyncio.to_thread(commit, kafka_suite.bootstrap, topic.name, 1)
+    path, places = f"/topics/{topic.name}", ("0 to 2 are in the bucket", "3 to 3 are on disks")
     async with running_console(endpoints) as visitor:
+        await visitor.until("/", "Everything is up", cluster_id, "Broker 2 up", "no segment waits")
+        await visitor.until(path, *places, "active segment", "--bootstrap")
+
+    async with (
+        browser_page() as page,
+        running_console(endpoints, bootstrap=kafka_suite.bootstrap) as visitor,
+    ):
+        assert "Cannot read" not in (await visitor.until(path, *places, "lag 3", "readable")).text
         await visitor.until("/", "Everything is up")
-        await visitor.until(f"/topics?search={topic.name}", f"{topic.name} Apache Kafka")
-        page = await visitor.until(f"/topics/{topic.name}", "are in the bucket", *segments)
-        assert "Cannot read" not in page.text
-        link = page.links(f"segment={segments[0]}")[0]
-        await visitor.until(f"/topics/{topic.name}{link}", "History", "copy started")
+        await page.goto(visitor.url)
+        await check_forms(page, "kafka-overview")
+        await page.goto(f"{visitor.url}/topics?search={topic.name}")
+        await page.get_by_role("link", name=topic.name, exact=True).click()
+        await page.locator("#segments tbody a").last.click()
+        await page.locator("#history").get_by_text("copy finished").wait_for()
+        bar, disk = [await page.locator(each).bounding_box() for each in (".bar", ".bar .disk")]
+        assert (disk["x"] - bar["x"]) / bar["width"] == pytest.approx(3 / 4, abs=0.01)
+        await check_forms(page, "kafka-topic")

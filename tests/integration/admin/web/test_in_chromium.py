@@ -2,42 +2,14 @@
 
 import pytest
 from aquifer_standalone.trace_collector import TraceCollector
-from fixtures.deployment.members import ROOT
-from fixtures.programs import require_program
+from fixtures.stack.browser import browser_page, check_forms
 from fixtures.stack.console import SHOWN_MARKUP, add_trace, fill, running_console
-from playwright.async_api import async_playwright
-
-FORMS = {"light": ("light", 1280), "dark": ("dark", 1280), "narrow": ("light", 360)}
-# Chromium would otherwise look up its maker's hosts.
-OFFLINE = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 
 
 @pytest.fixture
 async def page():
-    program = require_program("chromium")
-    async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=program, args=[OFFLINE])
-        opened = await browser.new_page()
-        opened.set_default_timeout(120_000)
+    async with browser_page() as opened:
         yield opened
-        await browser.close()
-
-
-async def check_forms(page, name):
-    backgrounds = {}
-    for form, (scheme, width) in FORMS.items():
-        await page.emulate_media(color_scheme=scheme)
-        await page.set_viewport_size({"width": width, "height": 800})
-        backgrounds[form], needed_width = await page.evaluate(
-            "[getComputedStyle(document.body).backgroundColor, document.documentElement.scrollWidth]"
-        )
-        assert needed_width <= width, f"{name} scrolls sideways in {form} form"
-        cut_off = await page.locator(".scroll").evaluate_all(
-            "boxes => boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.innerText)"
-        )
-        assert cut_off == [], f"{name} hides columns in {form} form"
-        await page.screenshot(path=ROOT / f"build/screenshots/{name}-{form}.png", full_page=True)
-    assert backgrounds["light"] != backgrounds["dark"]
 
 
 async def test_from_the_overview_to_a_segment_and_a_trace(page, coordinated_cluster):

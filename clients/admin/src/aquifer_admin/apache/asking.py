@@ -2,9 +2,8 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from typing import Any, Final
 from uuid import UUID
 
@@ -16,6 +15,7 @@ from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from confluent_kafka import KafkaError
 
+from aquifer_admin.apache.view import Asked
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, PartitionKey, connect
 from aquifer_admin.kafka.failures import refusal
@@ -28,24 +28,14 @@ _TOPIC: Final = 2
 _BROKER: Final = 4
 _SET_ON_TOPIC: Final = 1
 _TOPICS_AT_ONCE: Final = 200
-
-
-@dataclass(slots=True, kw_only=True)
-class Asked:
-    """What a cluster has answered. What its user may not describe, or no leader tells, is missing.
-
-    Attributes:
-        snapshot: the live brokers, and the topics with their explicit configs.
-        settings: all effective configs, by topic name.
-        sizes: local bytes by broker.
-    """
-
-    snapshot: pb.ClusterSnapshot
-    settings: dict[str, dict[str, str]] = field(default_factory=dict)
-    broker_configs: dict[int, dict[str, str]] = field(default_factory=dict)
-    offsets: dict[PartitionKey, tuple[ReportedLog, int]] = field(default_factory=dict)
-    sizes: Mapping[PartitionKey, Mapping[int, int]] = field(default_factory=dict)
-    growth: dict[PartitionKey, LogGrowth] = field(default_factory=dict)
+_TIERING_KEYS: Final = (
+    *(REMOTE_STORAGE_ENABLE, "remote.log.copy.disable", "cleanup.policy"),
+    *(
+        f"{each}.{unit}"
+        for each in ("retention", "local.retention", "segment", "remote.copy.lag")
+        for unit in ("ms", "bytes")
+    ),
+)
 
 
 @asynccontextmanager
@@ -66,7 +56,7 @@ async def connect_to_apache(
 
 
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
-    """All topics, or the one with a name. Without `logs` there are no offsets and sizes."""
+    """All topics, or the one with a name. Without `logs` there are no offsets and sizes; with them, all topics get only the configs of tiering."""
     response = await cluster.describe(None if topic is None else [topic])
     for each in response.topics:
         if each.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
@@ -83,7 +73,8 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
     ]
     asked = Asked(snapshot=pb.ClusterSnapshot(cluster_id=cluster.cluster_id or "", brokers=brokers))
     chunks = (topics[at : at + _TOPICS_AT_ONCE] for at in range(0, len(topics), _TOPICS_AT_ONCE))
-    await in_parallel(_ask_settings(cluster, each, asked) for each in chunks)
+    keys = _TIERING_KEYS if logs and topic is None else None
+    await in_parallel(_ask_settings(cluster, each, keys, asked) for each in chunks)
     asked.snapshot.topics.extend(topics)
     if logs:
         asked.sizes, _ = await asyncio.gather(
@@ -156,10 +147,12 @@ def _topic(described: Any) -> pb.Topic:
     return pb.Topic(topic_id=topic_id, name=described.name, partitions=partitions)
 
 
-async def _ask_settings(cluster: KafkaCluster, topics: Sequence[pb.Topic], asked: Asked) -> None:
+async def _ask_settings(
+    cluster: KafkaCluster, topics: Sequence[pb.Topic], keys: Sequence[str] | None, asked: Asked
+) -> None:
     by_name = {each.name: each for each in topics}
     resources = [
-        {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None}
+        {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": keys}
         for name in by_name
     ]
     for result in (await cluster.ask_any("describe_configs", resources=resources)).results:

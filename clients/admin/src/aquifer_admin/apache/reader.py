@@ -18,12 +18,11 @@ from aquifer_rpc.kafka_reports import (
     replicas_of,
 )
 
-from aquifer_admin.apache.asking import Asked, ask_broker_configs, ask_cluster, connect_to_apache
-from aquifer_admin.apache.view import Apache, ApacheCluster, ApacheLog, ApacheTopic
+from aquifer_admin.apache.view import Apache, ApacheCluster, ApacheLog, ApacheTopic, Asked
 from aquifer_admin.cluster.lookup import read_remote_partitions
 from aquifer_admin.cluster.reports import read_kafka_topics, read_reports
 from aquifer_admin.cluster.retention import retention_of
-from aquifer_admin.services.connection import Session
+from aquifer_admin.services.connection import KafkaOptions, Session
 
 
 async def read_apache(
@@ -65,13 +64,18 @@ async def _ask(
     *,
     logs: bool,
 ) -> Asked | None:
-    async with connect_to_apache(session, nodes) as cluster:
+    if session.options.kafka == KafkaOptions():
+        return None
+    # Imported on use: the Kafka clients would slow down the start of every command.
+    from aquifer_admin.apache import asking  # noqa: PLC0415
+
+    async with asking.connect_to_apache(session, nodes) as cluster:
         if cluster is None:
             return None
-        asked = await ask_cluster(cluster, topic, logs=logs)
+        asked = await asking.ask_cluster(cluster, topic, logs=logs)
         reporting = filter(is_reporting, reports.get(asked.snapshot.cluster_id, ()))
         silent = cluster.brokers.keys() - {each.report.broker_id for each in reporting}
-        for broker_id, configs in (await ask_broker_configs(cluster, silent)).items():
+        for broker_id, configs in (await asking.ask_broker_configs(cluster, silent)).items():
             if not isinstance(configs, AquiferError):
                 asked.broker_configs[broker_id] = configs
         return asked

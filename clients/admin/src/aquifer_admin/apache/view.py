@@ -17,6 +17,24 @@ METADATA_MANAGER = "remote.log.metadata.manager.class.name"
 OUR_METADATA_MANAGER = "io.aquifer.kafka.GrpcRemoteLogMetadataManager"
 
 
+@dataclass(slots=True, kw_only=True)
+class Asked:
+    """What a cluster has answered. What its user may not describe, or no leader tells, is missing.
+
+    Attributes:
+        snapshot: the live brokers, and the topics with their explicit configs.
+        settings: the effective configs, by topic name.
+        sizes: local bytes by broker.
+    """
+
+    snapshot: cluster_pb2.ClusterSnapshot
+    settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    broker_configs: dict[int, dict[str, str]] = field(default_factory=dict)
+    offsets: dict[tuple[str, int], tuple[ReportedLog, int]] = field(default_factory=dict)
+    sizes: Mapping[tuple[str, int], Mapping[int, int]] = field(default_factory=dict)
+    growth: dict[tuple[str, int], LogGrowth] = field(default_factory=dict)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApacheLog:
     """A partition's log.

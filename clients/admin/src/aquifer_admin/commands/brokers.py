@@ -89,7 +89,7 @@ async def drain(
 @command(
     app,
     "remove",
-    kafka_tool="kafka-cluster.sh unregister, and then `aquifer kafka forget CLUSTER BROKER`",
+    kafka_tool="kafka-cluster.sh unregister, and then `aquifer kafka forget CLUSTER N`",
 )
 async def remove(
     session: Session,

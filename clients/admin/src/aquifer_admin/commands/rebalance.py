@@ -17,7 +17,7 @@ from aquifer_admin.terminal.render import Report
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "rebalance", kafka_tool="kafka-reassign-partitions.sh")(rebalance)
+    command(app, "rebalance", nodes_only=True, kafka_tool="kafka-reassign-partitions.sh")(rebalance)
 
 
 async def rebalance(

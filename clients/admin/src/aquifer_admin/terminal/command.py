@@ -6,11 +6,17 @@ import inspect
 import os
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
@@ -142,7 +148,7 @@ def command(
     Args:
         asks_kafka: it also gets the options of `KafkaOptions`.
         nodes_only: where there is only Apache Kafka, a line says why the report is empty.
-        kafka_tool: there it is refused instead, with the name of this tool.
+        kafka_tool: there, a failure says that the command does not apply, and names this tool.
     """
     options_given = _SHARED | (_KAFKA if asks_kafka else {})
 
@@ -157,14 +163,8 @@ def command(
 
             async def answer() -> Report:
                 async with Session(options) as session:
-                    if kafka_tool and await serves_only_apache_kafka(session.metadata):
-                        raise InvalidRequestError(
-                            f"this command {_NODES_ONLY}; for Apache Kafka, use {kafka_tool}"
-                        )
-                    report = await function(session, **arguments)  # type: ignore[call-arg]
-                    if nodes_only and await serves_only_apache_kafka(session.metadata):
-                        return with_notices(report, [f"This command {_NODES_ONLY}."])
-                    return report
+                    work = function(session, **arguments)  # type: ignore[call-arg]
+                    return await _explained(session, work, kafka_tool, nodes_only=nodes_only)
 
             report = asyncio.run(answer())
             emit(report, as_json=shared["as_json"])
@@ -178,6 +178,30 @@ def command(
         return function
 
     return register
+
+
+async def _explained(
+    session: Session, work: Awaitable[Report], tool: str | None, *, nodes_only: bool
+) -> Report:
+    """Without broker nodes such a command finds nothing to change, so it can run first."""
+    text = f"{_NODES_ONLY}; for Apache Kafka, use {tool}" if tool else _NODES_ONLY
+
+    async def does_not_apply() -> bool:
+        with suppress(AquiferError):
+            return await serves_only_apache_kafka(session.metadata)
+        return False
+
+    try:
+        report = await work
+    except (InvalidRequestError, PreconditionError, RemoteResourceNotFoundError) as error:
+        if tool and await does_not_apply():
+            raise InvalidRequestError(f"this command {text}") from error
+        raise
+    if tool and report.exit_code and await does_not_apply():
+        raise InvalidRequestError(f"this command {text}")
+    if nodes_only and await does_not_apply():
+        return with_notices(report, [f"This command {text}."])
+    return report
 
 
 def _parameters(options: dict[str, tuple[Any, Any]]) -> list[inspect.Parameter]:
@@ -203,7 +227,7 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
         timeout_s=given["timeout_s"],
         tls=TlsClientSettings(**files, server_name=name) if any(files.values()) else None,
         token_file=given["token_file"],
-        kafka=KafkaOptions(**{key: given.get(key) for key in _KAFKA}),
+        kafka=KafkaOptions(**{key: given.get(key) or None for key in _KAFKA}),
     )
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from aquifer_admin.health.processes import without_nodes
+from aquifer_admin.health.processes import State, without_nodes
 from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.paging import page_of
@@ -24,9 +24,11 @@ async def read(queries: Queries) -> dict[str, Any]:
         queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
-    if services.value and has_no_nodes:
-        services = replace(services, value=without_nodes(services.value))
     clusters = usage.value.extents.apache.clusters if usage.value else ()
+    if services.value and has_no_nodes:
+        rows = without_nodes(services.value)
+        shown = [each for each in rows if not clusters or each.state is not State.NOT_NEEDED]
+        services = replace(services, value=shown)
     of_kafka = {each.cluster_id: apache_broker_loads(each) for each in clusters if each.brokers}
     loads = brokers.value.loads if brokers.value else ()
     return {

@@ -28,6 +28,7 @@ import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata.CustomMetadata;
+import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemoteResourceNotFoundException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType;
@@ -148,7 +149,9 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
                 failures.succeeded(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION);
             } catch (Exception error) {
                 RemoteStorageException failure = operation.failed(StorageErrors.of("deleting " + segment.remoteLogSegmentId(), error));
-                throw throttle.shorten(failures.failed(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION, failure));
+                // Kafka may never repeat the clean-up of a failed copy, which is reported itself.
+                boolean isCleanUp = segment.state() == RemoteLogSegmentState.COPY_SEGMENT_STARTED;
+                throw throttle.shorten(isCleanUp ? failure : failures.failed(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION, failure));
             }
         }
     }

@@ -1,0 +1,168 @@
+"""The reports of Apache Kafka's brokers, the owners of its topics, and the gauges and commands on top of them."""
+
+import psycopg
+import pytest
+from aquifer.common.v1 import segment_pb2
+from aquifer.common.v1.partition_pb2 import TopicIdPartition
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb
+from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
+from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer.metadata.v1.remote_store_service_pb2 import SampleSegmentsRequest
+from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log import origins
+from aquifer_metadata.adapters.postgres.remote_log import kafka_clusters
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
+from fixtures.stack.admin_command import AdminCommand
+
+ORDERS, OTHER = (str(KafkaUuid.random()) for _ in range(2))
+
+
+@pytest.fixture
+def stub(metadata_channel):
+    return KafkaClusterServiceStub(metadata_channel)
+
+
+@pytest.fixture
+def admin(metadata_server):
+    return AdminCommand(metadata=f"127.0.0.1:{metadata_server.port}")
+
+
+async def report(stub, cluster, broker, topic_id=ORDERS, *, stopped=False, failures=(), **log):
+    """The broker leads partition 0 of `orders`, unless `topic_id` is None."""
+    replica = pb.ReportedReplica(led=pb.ReportedLog(**log), failures=failures)
+    topics = (
+        [pb.ReportedTopic(topic_id=topic_id, name="orders", replicas=[replica])] if topic_id else []
+    )
+    sent = pb.KafkaBrokerReport(
+        cluster_id=cluster, broker_id=broker, stopped=stopped, topics=topics
+    )
+    await call_unary(
+        stub.ReportKafkaBroker, pb.ReportKafkaBrokerRequest(report=sent), deadline_s=60
+    )
+
+
+async def claim(stub, cluster, *topic_ids):
+    request = pb.ClaimKafkaTopicsRequest(cluster_id=cluster, topic_ids=topic_ids)
+    return dict((await stub.ClaimKafkaTopics(request)).other_owners)
+
+
+async def measured(stub):
+    """The gauges, and the counts of findings."""
+    gauges = KafkaGauges(lambda: stub.ListKafkaBrokers(pb.ListKafkaBrokersRequest()))
+    await gauges.record()
+    counts = {code: count for (code, _), count in gauges._findings.counts.items() if count}
+    return gauges.values, counts
+
+
+async def finish(channel, partition, offset, reason):
+    stub = RemoteLogMetadataServiceStub(channel)
+    where = TopicIdPartition(topic_id=ORDERS, topic="orders", partition=partition)
+    segment_id = segment_pb2.RemoteLogSegmentId(
+        topic_id_partition=where, id=str(KafkaUuid.random())
+    )
+    started = segment_pb2.RemoteLogSegmentMetadata(
+        segment_id=segment_id,
+        start_offset=offset,
+        end_offset=offset,
+        segment_leader_epochs={0: offset},
+        state=segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED,
+    )
+    await stub.AddRemoteLogSegmentMetadata(
+        segments_pb.AddRemoteLogSegmentMetadataRequest(metadata=started)
+    )
+    update = segment_pb2.RemoteLogSegmentMetadataUpdate(
+        segment_id=segment_id,
+        state=segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED,
+        reason=reason,
+    )
+    await stub.UpdateRemoteLogSegmentMetadata(
+        segments_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
+    )
+
+
+async def test_a_topic_belongs_to_the_first_cluster_until_that_is_forgotten(stub, admin):
+    assert await claim(stub, "original", ORDERS) == {}
+    assert await claim(stub, "copy", ORDERS, OTHER) == {ORDERS: "original"}
+    await report(stub, "copy", 1)
+    assert (await measured(stub))[1] == {"cluster_mismatch": 1}
+    assert (await admin.json("kafka", "forget", "original"))["released_topics"] == 1
+    assert await claim(stub, "copy", ORDERS) == {}
+    assert (await measured(stub))[1] == {}
+    assert "is not known" in (await admin.run("kafka", "forget", "original")).err
+
+
+async def test_lag_and_failures_are_those_of_the_newest_leader_in_each_cluster(stub):
+    failing = [pb.ReportedFailure(task=pb.KAFKA_TASK_COPY, count=3)]
+    await report(stub, "a", 1, leader_epoch=5, copy_lag_bytes=70, copy_lag_ms=9, failures=failing)
+    await report(stub, "a", 2, leader_epoch=4, copy_lag_bytes=1000)
+    await report(stub, "b", 1, OTHER, gap_start_offset=3, gap_end_offset=5)
+    values, findings = await measured(stub)
+    assert values[semconv.KAFKA_COPY_LAG_BYTES] == {("a", "orders"): 70, ("b", "orders"): 0}
+    assert values[semconv.KAFKA_COPY_LAG_AGE]["a", "orders"] == 9
+    assert +values[semconv.KAFKA_TASKS_FAILING] == {("a", "copy"): 1}
+    assert findings == {"offsets_missing": 1}
+
+
+async def test_a_broker_is_missed_unless_it_left_a_running_cluster_empty(stub, admin, metadata_dsn):
+    await report(stub, "a", 1)
+    await report(stub, "a", 2, None, stopped=True)
+    assert (await measured(stub))[1] == {}
+    async with await psycopg.AsyncConnection.connect(metadata_dsn, autocommit=True) as database:
+        await database.execute("UPDATE kafka_broker SET reported_at = now() - interval '1 minute'")
+    assert (await measured(stub))[1] == {"broker_down": 2}
+    assert (await admin.json("kafka", "forget", "a", "2"))["broker_ids"] == [2]
+    assert (await measured(stub))[1] == {"broker_down": 1}
+
+
+async def test_namesakes_in_two_clusters_need_a_choice(stub, admin):
+    await report(stub, "a", 1)
+    await report(stub, "b", 1, OTHER)
+    listed = (await admin.json("topics", "list"))["topics"]
+    assert [(each["topic_id"], each["cluster_id"]) for each in listed] == [
+        (ORDERS, "a"),
+        (OTHER, "b"),
+    ]
+    refused = await admin.run("topics", "describe", "orders")
+    assert (refused.code, "--topic-id" in refused.err) == (1, True)
+    described = await admin.json("topics", "describe", "orders", f"--topic-id={OTHER}")
+    assert described["topic"]["cluster_id"] == "b"
+
+
+async def test_segments_are_counted_by_plugin(admin, metadata_channel, monkeypatch):
+    statement = str(kafka_clusters._COUNTS).replace(
+        f"LIMIT {kafka_clusters._COUNT_PAGE}", "LIMIT 2"
+    )
+    monkeypatch.setattr(kafka_clusters, "_COUNTS", kafka_clusters.text(statement))
+    monkeypatch.setattr(kafka_clusters, "_COUNT_PAGE", 2)
+    for offset, reason in enumerate((origins.IMPORTED_UNCHECKED, origins.IMPORTED, "")):
+        await finish(metadata_channel, 0, offset, reason)
+        await finish(metadata_channel, 1, offset, origins.ANOTHER_PLUGIN)
+    [row] = (await admin.json("kafka", "segments"))["topics"]
+    assert [row[f"{each}_segments"] for each in ("aquifer", "other_plugin", "unchecked")] == [
+        2,
+        3,
+        1,
+    ]
+    sample = await RemoteStoreServiceStub(metadata_channel).SampleSegments(SampleSegmentsRequest())
+    assert [each.segment_id.topic_id_partition.partition for each in sample.segments] == [0]
+
+
+@pytest.mark.parametrize(
+    ("cluster", "broker", "topic_id"),
+    [
+        ("", 1, ORDERS),
+        ("a\0", 1, ORDERS),
+        ("a" * 256, 1, ORDERS),
+        ("a", -1, ORDERS),
+        ("a", 1, "short"),
+    ],
+    ids=["no cluster", "NUL", "long cluster", "negative broker", "bad topic id"],
+)
+async def test_an_invalid_report_is_refused(stub, cluster, broker, topic_id):
+    with pytest.raises(InvalidRequestError):
+        await report(stub, cluster, broker, topic_id)
