@@ -24,13 +24,17 @@ groups:
         annotations:
           summary: "{{ $labels.service_name }} cannot reach its {{ $labels.aquifer_probe }}"
       - alert: AquiferTasksFailing
-        expr: sum by (aquifer_task) (aquifer_task_failing) > 0
+        expr: >-
+          sum by (aquifer_task) (aquifer_task_failing) > 0
+          or max by (aquifer_kafka_cluster, aquifer_task) (aquifer_kafka_tasks_failing) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} tasks of kind {{ $labels.aquifer_task }} are failing"
       - alert: AquiferCopyLagOld
-        expr: max by (aquifer_topic) (aquifer_remote_copy_lag_age_milliseconds) > 3600000
+        expr: >-
+          max by (aquifer_topic) (aquifer_remote_copy_lag_age_milliseconds) > 3600000
+          or max by (aquifer_kafka_cluster, aquifer_topic) (aquifer_kafka_copy_lag_age_milliseconds) > 3600000
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -69,6 +69,8 @@ CASES = [
     ),
     ("AquiferTasksFailing", {"aquifer_task_failing": "1x40"}),
     ("AquiferCopyLagOld", {"aquifer_remote_copy_lag_age_milliseconds": "4000000x40"}),
+    ("AquiferTasksFailing", {'aquifer_kafka_tasks_failing{aquifer_kafka_cluster="a"}': "1x40"}),
+    ("AquiferCopyLagOld", {"aquifer_kafka_copy_lag_age_milliseconds": "4000000x40"}),
     ("AquiferLoopFailing", {"aquifer_loop_failures_total": "0+1x40"}),
     ("AquiferStoreRefuses", {"aquifer_object_store_limit": "0.5x40"}),
     ("AquiferInternalErrors", {ERRORS: "0+1x40"}),
