@@ -84,6 +84,19 @@ def test_a_buffer_takes_what_it_has_room_for() -> None:
     assert bytes(buffer.data) == b"abcde"
 
 
+async def test_a_large_buffer_is_filled_and_used_again() -> None:
+    data = bytes(range(251)) * 20_000
+    budget = PartBudget(len(data))
+    for content in (data, data[::-1]):
+        buffer = await budget.acquire(len(data))
+        assert buffer.fill(memoryview(content)[:7]) == 7
+        assert buffer.fill(memoryview(content + b"rest")[7:]) == len(data) - 7
+        assert buffer.is_full
+        assert bytes(buffer.data) == content
+        budget.release(buffer)
+        assert budget.spare_bytes == len(data)
+
+
 async def test_work_beside_the_buffers_takes_only_what_is_free_and_lent() -> None:
     budget = PartBudget(100, reservable_bytes=40)
     assert not budget.try_reserve(41)

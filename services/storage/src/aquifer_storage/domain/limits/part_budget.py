@@ -1,14 +1,18 @@
 """Memory budget and buffer pool for upload parts."""
 
 import asyncio
+import mmap
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import Final
+from contextlib import asynccontextmanager, suppress
+from typing import Final, TypeAlias
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.runtime.limits import LOW_PRIORITY, WeightedSemaphore
 
 _SPARE_S: Final = 5.0
+_HUGE_PAGE_BYTES: Final = 2 << 20
+
+_Memory: TypeAlias = bytearray | mmap.mmap
 
 
 class PartBuffer:
@@ -16,7 +20,7 @@ class PartBuffer:
 
     __slots__ = ("_buffer", "filled_bytes")
 
-    def __init__(self, memory: bytearray) -> None:
+    def __init__(self, memory: _Memory) -> None:
         self._buffer = memory
         self.filled_bytes = 0
 
@@ -35,7 +39,7 @@ class PartBuffer:
         """The filled bytes."""
         return memoryview(self._buffer)[: self.filled_bytes]
 
-    def take_memory(self) -> bytearray:
+    def take_memory(self) -> _Memory:
         """Detach and return the memory, for reuse by another buffer."""
         memory, self._buffer = self._buffer, bytearray()
         return memory
@@ -44,7 +48,8 @@ class PartBuffer:
         """Copy as much as fits; returns the number of bytes."""
         taken = min(len(data), len(self._buffer) - self.filled_bytes)
         end = self.filled_bytes + taken
-        self._buffer[self.filled_bytes : end] = data[:taken]
+        # A bytearray would first copy the data into a temporary one.
+        memoryview(self._buffer)[self.filled_bytes : end] = data[:taken]
         self.filled_bytes = end
         return taken
 
@@ -52,8 +57,8 @@ class PartBuffer:
 class PartBudget:
     """Allocates buffers within a byte budget, in FIFO order.
 
-    Released buffers are reused, and kept for a few seconds when idle, because fresh memory costs a third of a
-    copy's CPU time. Spare buffers count towards the budget.
+    Released buffers are reused, and kept for a few seconds when idle, because fresh memory is slow without huge
+    pages. Spare buffers count towards the budget.
     """
 
     def __init__(
@@ -69,7 +74,7 @@ class PartBudget:
         self._held = WeightedSemaphore(holdable_bytes)
         self._holdable_bytes = holdable_bytes
         self._reservable_bytes = reservable_bytes
-        self._spare: list[bytearray] = []
+        self._spare: list[_Memory] = []
         self._spare_s = spare_s
         self._spare_ends: asyncio.TimerHandle | None = None
 
@@ -142,14 +147,14 @@ class PartBudget:
             loop = asyncio.get_running_loop()
             self._spare_ends = loop.call_later(self._spare_s, self._drop_spare)
 
-    def _memory(self, size_bytes: int) -> bytearray:
+    def _memory(self, size_bytes: int) -> _Memory:
         for number, spare in enumerate(self._spare):
             if len(spare) == size_bytes:
                 del self._spare[number]
                 self._fit_spare()
                 return spare
         self._spare.clear()  # spare buffers of other sizes
-        return bytearray(size_bytes)
+        return _allocate(size_bytes)
 
     def _fit_spare(self) -> None:
         while self._spare and self.used_bytes + self.spare_bytes > self.capacity_bytes:
@@ -159,3 +164,19 @@ class PartBudget:
         self._spare_ends = None
         if not self.used_bytes:
             self._spare.clear()
+
+
+def _allocate(size_bytes: int) -> _Memory:
+    """Map a large buffer: a bytearray would be zeroed at once, which stalls the loop for 1 ms per MiB.
+
+    Huge pages save two thirds of the time to fill it.
+    """
+    if size_bytes < _HUGE_PAGE_BYTES:
+        return bytearray(size_bytes)
+    try:
+        memory = mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE)
+    except OSError as error:
+        raise MemoryError(f"a buffer of {size_bytes} bytes: {error}") from error
+    with suppress(AttributeError, OSError):  # only Linux has them, and not every kernel
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return memory

@@ -77,9 +77,8 @@ class Chunker:
             start = self._extend_cut_batch(view)
             if self._missing_bytes():
                 return
-            joined = memoryview(bytes(self._cut_batch))
-            self._cut_batch.clear()
-            yield from self._take(joined)
+            joined, self._cut_batch = self._cut_batch, bytearray()
+            yield from self._take(memoryview(joined).toreadonly())
         yield from self._take(view[start:])
 
     def finish(self) -> Chunk | None:
