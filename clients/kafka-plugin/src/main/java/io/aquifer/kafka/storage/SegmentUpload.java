@@ -97,9 +97,11 @@ final class SegmentUpload {
         try (InputStream input = part.open()) {
             long position = 0;
             while (position < part.sizeBytes()) {
-                byte[] piece = input.readNBytes((int) Math.min(PIECE_BYTES, part.sizeBytes() - position));
-                if (piece.length == 0) {
-                    throw new IOException(part.part() + " ended at " + position + " instead of " + part.sizeBytes());
+                // readNBytes(int) would read 8 KiB at a time, and join the results.
+                byte[] piece = new byte[(int) Math.min(PIECE_BYTES, part.sizeBytes() - position)];
+                int count = input.readNBytes(piece, 0, piece.length);
+                if (count < piece.length) {
+                    throw new IOException(part.part() + " ended at " + (position + count) + " instead of " + part.sizeBytes());
                 }
                 if (!send(message(part.part(), position, piece))) {
                     return false;
