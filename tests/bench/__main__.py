@@ -3,11 +3,11 @@
 python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
-python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_64p, large_segments, seeks
+python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday` and `far`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far` and `kafka`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.

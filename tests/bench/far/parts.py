@@ -62,6 +62,7 @@ class _Run:
         self.samples = defaultdict(list)
         self._rounds = range(scaled(round_count()))
         self._peer_read_s = {}
+        self._topics_4p: list[_Topic] = []
 
     async def warm_up(self):
         """Let the JVMs compile the read path, and measure the raw GET."""
@@ -74,14 +75,12 @@ class _Run:
         self.samples["raw_get_ms"].append(await asyncio.to_thread(self._raw_gets_ms))
 
     async def seeks(self):
-        topics = await self._topics("4p", 4, 5, 32 * MIB)
+        topics = await self._four_partitions()
         for topic in topics:
             await self._first_bytes(topic, "")
         for _ in self._rounds:
             for topic in topics:
                 await self._consumer_seeks(topic)
-        for topic in topics:
-            await self._consume(topic, "4p", FAR)
         for topic in topics:
             await self._slow_seeks(topic, "slow")
         environment = self._suite.supervisor.child("storage").spec.env
@@ -104,6 +103,15 @@ class _Run:
                     if not number or model == FAR or (model == NEAR and topic.side.name != "peer"):
                         await self._consume(topic, label, model)
 
+    async def cold_4p(self) -> None:
+        """The first pass loads the indexes and lets the JVMs compile; then the order of the sides alternates."""
+        topics = await self._four_partitions()
+        for topic in topics:
+            await self._consume(topic, "4p_first", FAR)
+        for number in self._rounds:
+            for topic in topics[::-1] if number % 2 else topics:
+                await self._consume(topic, "4p", FAR)
+
     async def cold_64p(self):
         """Every round has new topics, because Kafka keeps the indexes that it has read."""
         for number in self._rounds:
@@ -117,6 +125,10 @@ class _Run:
         [topic] = await self._topics("1gib", 1, 1, GIB, sides=self._sides[:1])
         await self._first_bytes(topic, "_1gib")
         await self._consume(topic, "1gib", FAR)
+
+    async def _four_partitions(self) -> list[_Topic]:
+        self._topics_4p = self._topics_4p or await self._topics("4p", 4, 5, 32 * MIB)
+        return self._topics_4p
 
     def _add(self, topic, name, *values):
         side = topic.side.name
@@ -223,8 +235,8 @@ class _Run:
         return found
 
 
-PARTS = ("cold_1p", "large_segments", "seeks", "cold_64p")
-"""The last leaves background work for 64 partitions behind."""
+PARTS = ("cold_1p", "large_segments", "seeks", "cold_4p", "cold_64p")
+"""`seeks` needs its topics unread, and the last leaves background work for 64 partitions behind."""
 
 
 async def measure(parts):
@@ -276,5 +288,5 @@ def _ratios():
             name = f"first_byte{cache}{topic}"
             yield f"{side}{name}_over_get", f"{side}{name}_ms", "raw_get_ms"
             yield f"{side}{name}_over_peer", f"{side}{name}_ms", f"peer_{name}_ms"
-        for name in ("cold_1p", "cold_4p", "cold_64p"):
+        for name in ("cold_1p", "cold_4p", "cold_4p_first", "cold_64p"):
             yield f"{side}{name}_over_peer", f"{side}{name}_mb_s", f"peer_{name}_mb_s"

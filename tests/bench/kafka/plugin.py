@@ -153,8 +153,10 @@ def _figures(found: Mapping[str, Sequence[Found]]) -> dict[str, float]:
     figures["copy_over_local_consume"] = figures["copy_mb_s"] / local
     figures["cold_over_local_consume"] = figures["cold_consume_mb_s"] / local
     if broker is not None:
-        figures |= {shown: ratio(broker, kafka, figure) for shown, figure in _OVER_KAFKA.items()}
+        for shown, figure in _OVER_KAFKA.items():
+            figures |= ratio(shown, broker, kafka, figure)
     if peer is not None:
         figures |= {shown: median(peer, figure) for shown, figure in _OF_PEER.items()}
-        figures |= {shown: ratio(kafka, peer, figure) for shown, figure in _OVER_PEER.items()}
+        for shown, figure in _OVER_PEER.items():
+            figures |= ratio(shown, kafka, peer, figure)
     return figures

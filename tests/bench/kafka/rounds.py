@@ -8,13 +8,13 @@ from typing import Final
 
 from bench import load
 from bench.kafka.sides import Side
+from bench.rounds import round_count, with_range
 from confluent_kafka import Consumer, TopicPartition
 
 TOTAL_BYTES: Final = 256 * 1024 * 1024
-WARM_UP_BYTES: Final = 160 * 1024 * 1024
 SEGMENT_BYTES: Final = 32 * 1024 * 1024
 PARTITIONS: Final = 4
-ROUNDS: Final = 3
+WARM_UP_ROUNDS: Final = 2
 FIRST_BYTES: Final = 41
 _GIB: Final = 1024**3
 _DEADLINE_S: Final = 300.0
@@ -25,15 +25,14 @@ Found = Mapping[str, float]
 async def measure_sides(sides: Sequence[Side]) -> dict[str, list[Found]]:
     """Figures of every round of every side, by its name.
 
-    The order of sides rotates between rounds. Every side first gets an uncounted warm-up round,
+    The order of sides rotates between rounds. Every side first gets uncounted warm-up rounds,
     which the JVM needs. Time to first byte is measured last.
     """
     found: dict[str, list[Found]] = {side.name: [] for side in sides}
-    for number in range(ROUNDS + 1):
+    for number in range(WARM_UP_ROUNDS + round_count()):
         for side in sides if number % 2 else reversed(sides):
-            size = TOTAL_BYTES if number else WARM_UP_BYTES
-            figures = await _round(side, f"{side.name}-{number}", size)
-            if number:
+            figures = await _round(side, f"{side.name}-{number}", TOTAL_BYTES)
+            if number >= WARM_UP_ROUNDS:
                 found[side.name].append(figures)
     for side in sides:
         found[side.name].append(await _first_bytes(side, f"{side.name}-first"))
@@ -45,10 +44,10 @@ def median(rounds: Sequence[Found], figure: str) -> float:
     return statistics.median(each[figure] for each in rounds if figure in each)
 
 
-def ratio(over: Sequence[Found], under: Sequence[Found], figure: str) -> float:
-    """The median of the per-round ratios between two sides."""
-    pairs = zip(over, under, strict=True)
-    return statistics.median(a[figure] / b[figure] for a, b in pairs if figure in a)
+def ratio(name: str, over: Sequence[Found], under: Sequence[Found], figure: str) -> Found:
+    """The median and the range of the per-round ratios between two sides."""
+    found = [a[figure] / b[figure] for a, b in zip(over, under, strict=True) if figure in a]
+    return with_range(name, found)
 
 
 async def _round(side: Side, topic: str, total_bytes: int) -> Found:
