@@ -1,7 +1,6 @@
-"""A cluster with Kafka's own metadata topic moves to the metadata service, and back."""
+"""Imports from Kafka's metadata topic: of segments that are gone, and in the wrong order. test_moving_in_and_out.py has the right one."""
 
 import asyncio
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -9,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
-from aquifer_admin.metadata_topic.safety import read_local_starts
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_client.topic_metadata.records import Segment
 from aquifer_rpc.convert import segment_metadata_from_pb
@@ -23,30 +21,24 @@ from fixtures.apache_kafka.cluster import (
     kafka_stack_settings,
     tiered_configs,
 )
+from fixtures.apache_kafka.moving import TOPIC_BASED
 from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
-from fixtures.stack.scrub import scrub_topic, stored_objects
+from fixtures.stack.scrub import stored_objects
 from fixtures.supervised import running
 from kio.schema.errors import ErrorCode
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
-_PAGE: Final = Path(__file__).parents[3] / "deploy" / "kafka" / "README.md"
 _COMMANDS_S: Final = 180.0
 """Time for a few runs of the command on a busy machine."""
 
-TOPIC_BASED: Final[dict[str, str | None]] = {
-    "remote.log.metadata.manager.class.name": (
-        "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager"
-    ),
+_KAFKAS_MANAGER: Final[dict[str, str | None]] = {
+    **TOPIC_BASED,
     "remote.log.metadata.manager.class.path": None,
-    "remote.log.metadata.manager.listener.name": "PLAINTEXT",
     "rlmm.config.aquifer.metadata.endpoints": None,
     "rlmm.config.aquifer.telemetry.endpoint": None,
-    "rlmm.config.remote.log.metadata.topic.replication.factor": "1",
-    "rlmm.config.remote.log.metadata.topic.num.partitions": "50",
-    "rlmm.config.remote.log.metadata.topic.min.isr": "1",
 }
 
 
@@ -84,26 +76,6 @@ class Mover:
         assert outcome.code == 1, outcome
         return outcome.document
 
-    async def follow(self, verb: str, topic: KafkaTopic, *steps: int) -> None:
-        """Run the commands of these steps of the documented procedure."""
-        section = _PAGE.read_text().partition("## Migrate segment metadata")[2]
-        for step in steps:
-            text = re.split(r"\n\d\. ", section)[step]
-            [line] = re.findall(r"```sh\s+(.*)", text)
-            program, *words = line.replace("HOST:9092", topic.suite.bootstrap).split()
-            if program == "aquifer":
-                await self.admin.json(*(verb if each == "import" else each for each in words))
-            else:
-                await topic.alter(**dict(each.split("=") for each in words[-1].split(",")))
-                await self._until_applied(topic, words[-1].split(",")[0])
-
-    @staticmethod
-    async def _until_applied(topic: KafkaTopic, setting: str) -> None:
-        """The controller answers before the broker has the change."""
-        kafka = MetadataTopic({"bootstrap.servers": topic.suite.bootstrap}, SETTLE_S)
-        expected = {topic.name: setting == "remote.log.copy.disable=false"}
-        await eventually(lambda: kafka.tiered_topics([topic.name]) == expected, timeout_s=SETTLE_S)
-
 
 async def topic_on(suite: KafkaSuite, name: str, partitions: int = 1) -> KafkaTopic:
     """The topic as the broker has it now."""
@@ -117,26 +89,20 @@ async def assert_all_there(topic: KafkaTopic, acked: list[Record]) -> None:
     assert_same(found, acked)
 
 
-def test_a_cluster_moves_to_the_metadata_service_and_back(
+def test_a_late_import_loses_no_record(
     kafka_suite: KafkaSuite, kafka_plugin: Path, tmp_path: Path
 ) -> None:
-    """The topic's metadata is readable through the service afterwards, and the other way round
-    (Kafka's RemoteLogMetadataSerde, SR-3, SR-29).
-    """
+    """Segments that only the topic knows are waited for, and deleted ones leave the service (SR-3, SR-29)."""
     installation = kafka_suite.cluster.settings.installation
     settings = kafka_stack_settings(tmp_path, installation, kafka_plugin, brokers=1).kafka
     assert settings is not None
     mover = Mover(kafka_suite, kafka_suite.stack.on_these_services(settings), tmp_path)
-    name = "moved"
-    with mover.broker(TOPIC_BASED) as suite:
+    with mover.broker(_KAFKAS_MANAGER) as suite:
         asyncio.run(_expire_and_import(mover, suite))
-        acked = asyncio.run(_tier_and_import(mover, suite, name))
+        asyncio.run(_delete_and_import(mover, suite))
         late = asyncio.run(_tier_after_the_import(mover, suite))
     with mover.broker() as suite:
         asyncio.run(_wait_for_the_import(mover, suite, late))
-        acked = asyncio.run(_go_on_and_export(mover, suite, name, acked))
-    with mover.broker(TOPIC_BASED) as suite:
-        asyncio.run(_delete_and_import(mover, suite, name, acked))
 
 
 async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
@@ -168,23 +134,30 @@ async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
     await topic.delete()
 
 
-async def _tier_and_import(mover: Mover, suite: KafkaSuite, name: str) -> list[Record]:
-    topic = KafkaTopic(suite, name, 1)
+async def _delete_and_import(mover: Mover, suite: KafkaSuite) -> None:
+    """The import counts Aquifer's own segments as such, and removes them once Kafka's manager has deleted their topic."""
+    topic = KafkaTopic(suite, "deleted", 1)
     await topic.create_on(tiered_configs(), [[1]])
-    acked = await topic.produce(records_of(5))
-    await topic.until_offsets(local_start=4, tiered=3)
-    assert not await topic.segments()
-    only = ("--topic", name)
-    everything = {"add": 4, "advance": 0, "remove": 0, "known": 0, "remember": 0}
-    assert await mover.move("import", suite, *only) == everything
-    assert not await topic.segments()
-    await mover.follow("import", topic, 1, 3)
-    again = {**everything, "add": 0, "known": 4}
-    assert await mover.move("import", suite, *only, "--apply") == again
-    found = await topic.segments()
-    assert [each.start_offset for each in found] == [0, 1, 2, 3]
-    assert {each.state.name for each in found} == {"COPY_SEGMENT_FINISHED"}
-    return acked
+    await topic.produce(records_of(4))
+    await topic.until_offsets(local_start=3, tiered=2)
+    only = ("--topic", topic.name)
+    everything = {"add": 3, "advance": 0, "remove": 0, "known": 0, "remember": 0}
+    assert await mover.move("import", suite, *only, "--apply") == everything
+    assert await mover.move("import", suite, *only) == {**everything, "add": 0, "known": 3}
+    assert (await mover.admin.json("kafka", "segments", topic.name))["aquifer_segments"] == 3
+    await topic.delete()
+    await eventually(
+        lambda: not stored_objects(suite, topic.tip()), timeout_s=SETTLE_S, interval_s=0.1
+    )
+
+    async def deletions_are_in_the_topic() -> bool:
+        moved = await mover.move("import", suite, *only)
+        assert moved["remove"] == 3, moved
+        return True
+
+    await eventually(deletions_are_in_the_topic, timeout_s=_COMMANDS_S, interval_s=1.0)
+    await mover.move("import", suite, *only, "--apply")
+    await topic.until_gone()
 
 
 async def _tier_after_the_import(mover: Mover, suite: KafkaSuite) -> list[Record]:
@@ -239,56 +212,4 @@ async def _wait_for_the_import(mover: Mover, suite: KafkaSuite, acked: list[Reco
 
     await eventually(they_are_deleted, timeout_s=SETTLE_S)
     await topic.delete()
-    await topic.until_gone()
-
-
-async def _go_on_and_export(
-    mover: Mover, suite: KafkaSuite, name: str, acked: list[Record]
-) -> list[Record]:
-    topic = await topic_on(suite, name)
-    await assert_all_there(topic, acked)
-    acked = acked + await topic.produce(records_of(2, seed=1))
-    await mover.follow("import", topic, 5, 6)
-    await topic.alter(local_retention_bytes="1")
-    await topic.until_offsets(local_start=6, tiered=5)
-    await scrub_topic(suite, topic.tip())
-    moved = {"add": 2, "advance": 0, "remove": 0, "known": 4, "remember": 0}
-    assert await mover.move("export", suite, "--topic", name) == moved
-    [unsafe] = (await mover.refused("export", suite))["unsafe"]
-    assert "remote.log.copy.disable=true" in unsafe["error"]
-    await mover.follow("export", topic, 1, 3)
-    where = (name, str(topic.topic_id), 0)
-    client = {"bootstrap.servers": suite.bootstrap}
-    assert await read_local_starts(client, [where], SETTLE_S) == {where: 6}
-    return acked
-
-
-async def _delete_and_import(
-    mover: Mover, suite: KafkaSuite, name: str, acked: list[Record]
-) -> None:
-    topic = await topic_on(suite, name)
-
-    async def kafkas_manager_is_initialized() -> bool:
-        """Kafka's own fails reads of the remote part until it has found its topic."""
-        await assert_all_there(topic, acked)
-        return True
-
-    await eventually(kafkas_manager_is_initialized, timeout_s=SETTLE_S, interval_s=1.0)
-    await topic.produce(records_of(1, seed=2))
-    await mover.follow("export", topic, 5, 6)
-    await topic.alter(local_retention_bytes="1")
-    await topic.until_offsets(log_start=0, local_start=7, tiered=6)
-    await topic.delete()
-    await eventually(
-        lambda: not stored_objects(suite, topic.tip()), timeout_s=SETTLE_S, interval_s=0.1
-    )
-
-    async def deletions_are_in_the_topic() -> bool:
-        moved = await mover.move("import", suite)
-        assert moved["remove"] == 6, moved
-        return True
-
-    await eventually(deletions_are_in_the_topic, timeout_s=_COMMANDS_S, interval_s=1.0)
-    # The seventh segment was never known here.
-    await mover.move("import", suite, "--apply")
     await topic.until_gone()
