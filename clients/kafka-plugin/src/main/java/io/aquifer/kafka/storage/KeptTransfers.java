@@ -2,6 +2,7 @@ package io.aquifer.kafka.storage;
 
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -49,6 +50,7 @@ final class KeptTransfers implements AutoCloseable {
     private final long leastNanos;
     private final Set<Kept> all = new LinkedHashSet<>();
     private final Map<TopicIdPartition, Long> readNanos = new LinkedHashMap<>();
+    private final Set<TopicIdPartition> finished = new HashSet<>();
     private final ScheduledThreadPoolExecutor scheduler;
     private long bytes;
     private long continued;
@@ -82,6 +84,17 @@ final class KeptTransfers implements AutoCloseable {
         return readNanos.size() * (2L * Transfer.KEPT_BYTES + underWayBytes) <= mostBytes;
     }
 
+    /** Notes that a sequential reader has reached the end of a segment. */
+    synchronized void noteFinished(TopicIdPartition partition) {
+        noteRead(partition);
+        finished.add(partition);
+    }
+
+    /** Whether a read from a position takes such a reader into the next segment; true only once. */
+    synchronized boolean followsFinished(TopicIdPartition partition, long position) {
+        return position == 0 && finished.remove(partition);
+    }
+
     /** Takes a transfer that can continue at a position, or null. */
     Transfer take(Range range, long position) {
         List<Transfer> tooOld = new ArrayList<>();
@@ -97,7 +110,9 @@ final class KeptTransfers implements AutoCloseable {
      * is needed next, and evicting it would make every read miss.
      */
     void keep(Range range, Transfer transfer) {
-        transfer.trim();
+        if (isMemoryShort()) {
+            transfer.trim();
+        }
         long neededBytes = transfer.heldBytes() + Math.min(underWayBytes, transfer.outstandingBytes());
         if (neededBytes > mostBytes) {
             transfer.close();
@@ -157,6 +172,11 @@ final class KeptTransfers implements AutoCloseable {
         dropped.forEach(Transfer::close);
     }
 
+    /** Trimming copies up to a MiB for each fetch, so it waits until half of the memory is in use. */
+    private synchronized boolean isMemoryShort() {
+        return bytes + 3L * Transfer.KEPT_BYTES + underWayBytes > mostBytes / 2;
+    }
+
     private synchronized Transfer taken(Range range, long position, List<Transfer> tooOld) {
         noteRead(range.partition());
         for (Iterator<Kept> each = List.copyOf(all).iterator(); each.hasNext();) {
@@ -177,12 +197,13 @@ final class KeptTransfers implements AutoCloseable {
 
     private void noteRead(TopicIdPartition partition) {
         long now = System.nanoTime();
-        readNanos.remove(partition);
-        readNanos.put(partition, now);
         Iterator<Long> oldest = readNanos.values().iterator();
-        while (now - oldest.next() > TimeUnit.MILLISECONDS.toNanos(longestMs)) {
+        while (oldest.hasNext() && now - oldest.next() > TimeUnit.MILLISECONDS.toNanos(longestMs)) {
             oldest.remove();
         }
+        finished.retainAll(readNanos.keySet());
+        readNanos.remove(partition);
+        readNanos.put(partition, now);
     }
 
     private void expired(Kept kept) {

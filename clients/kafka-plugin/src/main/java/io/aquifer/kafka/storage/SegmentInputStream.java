@@ -52,7 +52,8 @@ final class SegmentInputStream extends InputStream {
         SegmentInputStream stream = new SegmentInputStream(source, kept, range, operation);
         stream.transfer = kept.take(range, position);
         if (stream.transfer == null) {
-            stream.begin(position);
+            boolean isStream = kept.followsFinished(range.partition(), position) && kept.hasRoomForStreams();
+            stream.begin(position, isStream ? Transfer.ALL : Transfer.firstEnd(position));
         } else {
             operation.continuing();
         }
@@ -95,6 +96,9 @@ final class SegmentInputStream extends InputStream {
             return;
         }
         closed = true;
+        if (!failed && transfer.isAtEnd() && transfer.isSequential() && range.endInclusive() == null) {
+            kept.noteFinished(range.partition());
+        }
         if (failed || transfer.isAtEnd()) {
             transfer.close();
         } else {
@@ -103,8 +107,8 @@ final class SegmentInputStream extends InputStream {
         operation.close();
     }
 
-    private void begin(long position) throws RpcException {
-        transfer = new Transfer(source.request(position, Transfer.firstEnd(position)), position, kept.keptBytes());
+    private void begin(long position, long end) throws RpcException {
+        transfer = new Transfer(source.request(position, end), position, kept.keptBytes());
         isOwn = true;
         operation.moved(transfer.available());
     }
@@ -147,7 +151,7 @@ final class SegmentInputStream extends InputStream {
         }
         operation.retrying(failure.reason(), resumes, Duration.ZERO);
         try {
-            begin(position);
+            begin(position, Transfer.firstEnd(position));
         } catch (RpcException error) {
             throw failed(new IOException("resuming the read at position " + position + " failed: " + error.getMessage(), error));
         }

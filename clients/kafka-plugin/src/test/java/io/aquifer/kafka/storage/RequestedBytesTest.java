@@ -18,6 +18,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.stream.Stream;
+import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentId;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
@@ -75,6 +76,21 @@ class RequestedBytesTest {
     }
 
     @Test
+    void aSequentialReaderGetsOneStreamForTheNextSegment() throws Exception {
+        TopicIdPartition partition = BuiltSegment.partition();
+        consume(List.of(segment(partition, LOG_BYTES)), LARGE_BATCH);
+        service.fetches.clear();
+        fetch(segment(LOG_BYTES), 0, LARGE_BATCH);
+        fetch(segment(partition, LOG_BYTES), 3 * LARGE_BATCH, LARGE_BATCH);
+        assertTrue(service.fetches.stream().allMatch(FetchLogSegmentRequest::hasEndPosition), "seeks are bounded");
+
+        service.fetches.clear();
+        consume(List.of(segment(partition, LOG_BYTES)), LARGE_BATCH);
+        assertEquals(1, service.fetches.size());
+        assertEquals(LOG_BYTES, requestedBytes());
+    }
+
+    @Test
     void partitionsWithoutRoomForStreamsRequestEachByteOnce() throws Exception {
         for (int batchBytes : List.of(LARGE_BATCH, 400_000, SMALL_BATCH)) {
             service.fetches.clear();
@@ -125,7 +141,10 @@ class RequestedBytesTest {
 
     /** Reads partitions in turn to their end; returns the number of fetches. */
     private int consume(int partitions, int batchBytes) throws Exception {
-        List<RemoteLogSegmentMetadata> segments = Stream.generate(() -> segment(LOG_BYTES)).limit(partitions).toList();
+        return consume(Stream.generate(() -> segment(LOG_BYTES)).limit(partitions).toList(), batchBytes);
+    }
+
+    private int consume(List<RemoteLogSegmentMetadata> segments, int batchBytes) throws Exception {
         int fetches = 0;
         for (int position = 0; position < LOG_BYTES; position += MIB / batchBytes * batchBytes) {
             for (RemoteLogSegmentMetadata segment : segments) {
@@ -158,7 +177,11 @@ class RequestedBytesTest {
     }
 
     private static RemoteLogSegmentMetadata segment(int sizeBytes) {
-        var id = new RemoteLogSegmentId(BuiltSegment.partition(), Uuid.randomUuid());
+        return segment(BuiltSegment.partition(), sizeBytes);
+    }
+
+    private static RemoteLogSegmentMetadata segment(TopicIdPartition partition, int sizeBytes) {
+        var id = new RemoteLogSegmentId(partition, Uuid.randomUuid());
         return new RemoteLogSegmentMetadata(id, 0, 1000, 1, 1, 1, sizeBytes, Map.of(0, 0L));
     }
 
