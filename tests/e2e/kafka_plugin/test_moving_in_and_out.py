@@ -5,7 +5,7 @@ import shutil
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +14,7 @@ import pytest
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kafka.installation import FILES, KafkaInstallation, maven
 from aquifer_standalone.supervisor import Supervisor
+from confluent_kafka import KafkaError, Message, Producer
 from fixtures.apache_kafka.cluster import (
     SETTLE_S,
     GuestCluster,
@@ -24,7 +25,7 @@ from fixtures.apache_kafka.cluster import (
     tiered_configs,
 )
 from fixtures.apache_kafka.moving import TOPIC_BASED, Operator, OtherPlugin
-from fixtures.clients.kafka_traffic import Pusher, Record, assert_same, consume, records_of
+from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
 from fixtures.polling import eventually
 from fixtures.stack.scrub import stored_objects
 
@@ -89,23 +90,62 @@ def _reconnected(topic: KafkaTopic) -> KafkaTopic:
     return KafkaTopic(topic.suite, topic.name, topic.partitions)
 
 
+class _Writer:
+    """The only producer of a partition. It counts offsets itself, because the acknowledgement of a retry may have none."""
+
+    def __init__(self, topic: KafkaTopic, partition: int) -> None:
+        self.acked: list[Record] = []
+        self._refusals: list[KafkaError] = []
+        self._name = topic.name
+        self._partition = partition
+        self._producer = Producer(
+            {
+                "bootstrap.servers": topic.suite.bootstrap,
+                "acks": "all",
+                "enable.idempotence": True,
+                "reconnect.backoff.max.ms": 500,
+                "log_level": 0,
+            }
+        )
+
+    def push(self, record: Record) -> None:
+        def delivered(error: KafkaError | None, _: Message) -> None:
+            if error is None:
+                self.acked.append(replace(record, offset=len(self.acked)))
+            else:
+                self._refusals.append(error)
+
+        self._producer.produce(
+            self._name,
+            record.value,
+            partition=self._partition,
+            on_delivery=delivered,
+            timestamp=record.timestamp_ms,
+        )
+        self._producer.poll(0)
+
+    def flush(self) -> None:
+        assert not self._producer.flush(SETTLE_S)
+        assert not self._refusals
+
+
 class _Traffic:
     """Producers with acks=all. They date their records back, so that retention can expire a chosen part."""
 
-    def __init__(self, topic: KafkaTopic, pushers: list[Pusher]) -> None:
+    def __init__(self, topic: KafkaTopic, writers: list[_Writer]) -> None:
         self.topic = topic
-        self._pushers = pushers
+        self._writers = writers
         self._age_ms = 3 * _DAY_MS
         self._kept_from_ms = 0
 
     def produce(self, stop: threading.Event) -> None:
         sent = 0
         while not stop.wait(_PACE_S):
-            for pusher in self._pushers:
+            for writer in self._writers:
                 sent += 1
-                pusher.push(Record(value=b"%d" % sent, timestamp_ms=self._now_ms()))
-        for pusher in self._pushers:
-            pusher.flush()
+                writer.push(Record(value=b"%d" % sent, timestamp_ms=self._now_ms()))
+        for writer in self._writers:
+            writer.flush()
 
     async def expire_all_so_far(self) -> None:
         self._kept_from_ms = self._now_ms() + _DAY_MS // 2
@@ -115,7 +155,7 @@ class _Traffic:
     async def until_cold(self) -> None:
         """Wait until records that are produced from now on are only remote."""
         await self.topic.refresh()
-        ends = [len(each.acked) for each in self._pushers]
+        ends = [len(each.acked) for each in self._writers]
 
         async def are_cold() -> bool:
             found = [await self.topic.offsets(each) for each in range(len(ends))]
@@ -127,10 +167,10 @@ class _Traffic:
     async def assert_nothing_is_lost(self) -> None:
         """The log starts no later than retention allows, and has every acknowledged record from there, in order."""
         await self.topic.refresh()
-        await asyncio.gather(*map(self._assert_kept, range(len(self._pushers))))
+        await asyncio.gather(*map(self._assert_kept, range(len(self._writers))))
 
     async def _assert_kept(self, partition: int) -> None:
-        acked = self._pushers[partition].acked
+        acked = self._writers[partition].acked
         before = len(acked)
         await eventually(lambda: len(acked) > before and self._kept(acked), timeout_s=SETTLE_S)
         kept = self._kept(acked)
@@ -156,24 +196,14 @@ class _Traffic:
 @asynccontextmanager
 async def _producing(topic: KafkaTopic) -> AsyncIterator[_Traffic]:
     """Fails if a record was refused."""
-    config = {
-        "acks": "all",
-        "enable_idempotence": True,
-        "linger_ms": 0,
-        "reconnect_backoff_max_ms": 500,
-    }
-    with ExitStack() as stack:
-        pushers = [
-            stack.enter_context(Pusher(topic.suite.bootstrap, topic.name, each, **config))
-            for each in range(topic.partitions)
-        ]
-        traffic, stop = _Traffic(topic, pushers), threading.Event()
-        task = asyncio.create_task(asyncio.to_thread(traffic.produce, stop))
-        try:
-            yield traffic
-        finally:
-            stop.set()
-            await task
+    traffic = _Traffic(topic, [_Writer(topic, each) for each in range(topic.partitions)])
+    stop = threading.Event()
+    task = asyncio.create_task(asyncio.to_thread(traffic.produce, stop))
+    try:
+        yield traffic
+    finally:
+        stop.set()
+        await task
 
 
 class _Move:
