@@ -23,6 +23,9 @@ final class Preflight {
     private static final String CUSTOM_METADATA_MAX = "remote.log.metadata.custom.metadata.max.bytes";
     private static final int OUR_CUSTOM_METADATA_BYTES = 128;
     private static final Pattern MARK_BEFORE_PROPERTY = Pattern.compile("\\xEF\\xBB\\xBF[ \\t]*[^\\s#!]");
+    private static final String KAFKAS_METADATA_MANAGER =
+            "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager";
+    private static final String FOLLOW_THE_MOVE = "follow \"Move to Aquifer\" in deploy/kafka/README.md";
     private static final String SAVE_AS = "; save the file as UTF-8 without a byte order mark";
 
     private final boolean online;
@@ -71,13 +74,19 @@ final class Preflight {
     private void checkManager(Properties properties, Role role, String base, List<Finding> findings) {
         String expected = "io.aquifer.kafka." + (role == Role.STORAGE ? "GrpcRemoteStorageManager" : "GrpcRemoteLogMetadataManager");
         String given = properties.getProperty(base + ".class.name");
+        String prefix = properties.getProperty(base + ".impl.prefix", role.defaultPrefix()).strip();
+        boolean isKafkas = role == Role.METADATA && (given == null || given.strip().equals(KAFKAS_METADATA_MANAGER));
+        if (isKafkas && properties.stringPropertyNames().stream().noneMatch(name -> name.startsWith(prefix + "aquifer."))) {
+            findings.add(Finding.ok("Kafka's own metadata manager is in use; to change to Aquifer's, " + FOLLOW_THE_MOVE));
+            return;
+        }
         if (!expected.equals(given == null ? null : given.strip())) {
             String is = given == null ? " is missing" : "=" + given + " is not this plugin";
-            findings.add(Finding.problem(base + ".class.name" + is + "; set it to " + expected));
+            findings.add(Finding.problem(base + ".class.name" + is + "; set it to " + expected
+                    + ", or if the cluster already tiers, " + FOLLOW_THE_MOVE));
             return;
         }
         ClassPathCheck.check(base + ".class.path", properties.getProperty(base + ".class.path"), expected).ifPresent(findings::add);
-        String prefix = properties.getProperty(base + ".impl.prefix", role.defaultPrefix()).strip();
         try {
             Settings settings = Settings.parse(role, below(properties, prefix));
             String previousPath = settings.text(Property.PREVIOUS_CLASS_PATH).orElse(null);

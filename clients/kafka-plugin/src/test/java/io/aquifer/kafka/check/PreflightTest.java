@@ -111,7 +111,18 @@ class PreflightTest {
     void anotherPluginIsFound() throws Exception {
         properties.put("remote.log.metadata.manager.class.name", "org.example.Other");
         assertOneProblem("remote.log.metadata.manager.class.name=org.example.Other is not this plugin; "
-                + "set it to io.aquifer.kafka.GrpcRemoteLogMetadataManager");
+                + "set it to io.aquifer.kafka.GrpcRemoteLogMetadataManager, or if the cluster already tiers, "
+                + "follow \"Move to Aquifer\" in deploy/kafka/README.md");
+    }
+
+    @Test
+    void kafkasMetadataManagerIsAProblemOnlyBesideAquifersProperties() throws Exception {
+        properties.remove("remote.log.metadata.manager.class.name");
+        assertEquals(1, run(new ArrayList<>(), "--offline"));
+        properties.remove("rlmm.config.aquifer.metadata.endpoints");
+        List<String> lines = new ArrayList<>();
+        assertEquals(0, run(lines, "--offline"));
+        assertTrue(lines.get(lines.size() - 1).contains("Move to Aquifer"), lines.toString());
     }
 
     @Test
