@@ -103,6 +103,9 @@ def test_a_late_import_loses_no_record(
         late = asyncio.run(_tier_after_the_import(mover, suite))
     with mover.broker() as suite:
         asyncio.run(_wait_for_the_import(mover, suite, late))
+        exported = asyncio.run(_tier_and_export(mover, suite))
+    with mover.broker(_KAFKAS_MANAGER) as suite:
+        asyncio.run(_read_what_was_exported(mover, suite, exported))
 
 
 async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
@@ -213,3 +216,39 @@ async def _wait_for_the_import(mover: Mover, suite: KafkaSuite, acked: list[Reco
     await eventually(they_are_deleted, timeout_s=SETTLE_S)
     await topic.delete()
     await topic.until_gone()
+
+
+async def _tier_and_export(mover: Mover, suite: KafkaSuite) -> list[Record]:
+    topic = KafkaTopic(suite, "exported", 1)
+    await topic.create_on(tiered_configs(), [[1]])
+    acked = await topic.produce(records_of(4))
+    await topic.until_offsets(local_start=3, tiered=2)
+    await topic.alter(
+        remote_log_copy_disable="true", local_retention_ms="-2", local_retention_bytes="-2"
+    )
+    moved = await eventually(
+        lambda: mover.move("export", suite, "--topic", topic.name), timeout_s=_COMMANDS_S
+    )
+    assert moved["add"] == 3
+    assert await mover.move("export", suite, "--topic", topic.name, "--apply") == moved
+    return acked
+
+
+async def _read_what_was_exported(mover: Mover, suite: KafkaSuite, acked: list[Record]) -> None:
+    """A cluster that leaves before Aquifer's segments have expired reads them through Kafka's metadata manager."""
+    topic = await topic_on(suite, "exported")
+
+    async def all_is_read() -> bool:
+        """That manager fails remote reads until it has read its topic."""
+        await assert_all_there(topic, acked)
+        return True
+
+    await eventually(all_is_read, timeout_s=SETTLE_S, interval_s=0.5)
+    await topic.delete()
+    await eventually(lambda: not stored_objects(suite, topic.tip()), timeout_s=SETTLE_S)
+
+    async def the_count_follows() -> bool:
+        await mover.move("import", suite, "--topic", topic.name, "--apply")
+        return not await topic.segments()
+
+    await eventually(the_count_follows, timeout_s=_COMMANDS_S, interval_s=1.0)
