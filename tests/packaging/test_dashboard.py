@@ -97,11 +97,11 @@ _RULES = [
 
 @pytest.mark.parametrize("rule", _RULES, ids=lambda rule: rule["alert"])
 def test_alert_uses_existing_metrics(rule: dict[str, Any], series: dict[str, set[str]]) -> None:
-    names = _metrics_of(rule["expr"])
-    assert names
-    for name in names:
-        assert name in series
-        assert _labels_of(rule["expr"]) <= series[name] | _RESOURCE_LABELS
+    assert _metrics_of(rule["expr"])
+    for alternative in rule["expr"].split(" or "):
+        for name in _metrics_of(alternative):
+            assert name in series
+            assert _labels_of(alternative) <= series[name] | _RESOURCE_LABELS
     for label in re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]):
         assert label in _labels_of(rule["expr"])
     assert rule["expr"].count("(") == rule["expr"].count(")")
