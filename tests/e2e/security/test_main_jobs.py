@@ -134,6 +134,9 @@ def test_apache_kafka(secure_suite, kafka_installation, kafka_plugin, tmp_path):
 
     with running(spec, tmp_path):
         asyncio.run(job())
+    # Later tests would find a broker down.
+    cluster_id = (tmp_path / "kafka-cluster.id").read_text().strip()
+    asyncio.run(succeed(command_of(stack)("kafka", "forget", cluster_id)))
     log = (tmp_path / "logs/kafka-1.log").read_text()
     token = stack.credentials.token_file("broker").read_text().strip()
     assert not re.findall(f"PERMISSION_DENIED|UNAUTHENTICATED|{token}", log)
