@@ -82,6 +82,7 @@ async def test_tiering_is_turned_off_and_on_during_outages(kafka_suite, kafka_to
                 local_retention_bytes="-2",
             )
             await topic.until_offsets(log_start=start)
+            # Varies how far the deletion gets before tiering is enabled again.
             await asyncio.sleep(rng.uniform(0, 0.3))
             await topic.alter(remote_storage_enable="true")
         # Kafka remembers the highest remote offset, so local retention waits until copying has caught up.

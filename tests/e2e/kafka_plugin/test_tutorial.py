@@ -90,7 +90,7 @@ async def kafka(request, tmp_path):
 async def test_a_running_cluster_gets_to_a_cold_read(
     *, kafka, installed, release, s3_server, bucket, database_dsn, tmp_path
 ):
-    storage, metadata, console, nobody = (hold_port() for _ in range(4))
+    storage, metadata, console, unused = (hold_port() for _ in range(4))
     [spec] = kafka.specs()
     tutorial = Tutorial(
         {
@@ -113,7 +113,7 @@ async def test_a_running_cluster_gets_to_a_cold_read(
     (tmp_path / "broker/dist").symlink_to(release)
     write_kafka_scripts(kafka.settings.installation, tmp_path / "bin")
     # The default address of the manager could be that of a cluster on this machine.
-    no_manager = {"AQUIFER_ADMIN_MANAGER": f"{LOOPBACK}:{nobody.number}"}
+    no_manager = {"AQUIFER_ADMIN_MANAGER": f"{LOOPBACK}:{unused.number}"}
 
     def first_segments():
         return [file for each in kafka.log_dirs(1) for file in each.glob(f"[ot]*-0/{0:020}.log")]
@@ -122,7 +122,7 @@ async def test_a_running_cluster_gets_to_a_cold_read(
         return list(s3_server.client().list_objects(bucket, prefix=topic, recursive=True))
 
     with (
-        nobody,
+        unused,
         Shell(tmp_path / "services", installed | no_manager) as services,
         Shell(tmp_path / "broker", {"PATH": f"{tmp_path / 'bin'}:{os.defpath}"}) as broker,
     ):

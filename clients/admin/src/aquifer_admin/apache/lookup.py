@@ -12,7 +12,7 @@ from aquifer_admin.services.connection import Session
 async def find_apache_topic(
     session: Session, nodes: pb.ClusterSnapshot, name: str, topic_id: str | None
 ) -> tuple[ApacheTopic | None, Apache]:
-    """The topic with the view that it is from. It is None if the broker nodes have the name, or nobody does.
+    """The topic and the view that contains it. The topic is None if it is on broker nodes or does not exist.
 
     `--bootstrap` chooses among Apache Kafka clusters, and an existing topic comes before a deleted one.
 

@@ -151,7 +151,7 @@ class Identity:
 
 
 def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | None:
-    """The content of the file; None if it is PEM, or there is none."""
+    """The content of the store's file; None if it is PEM or no file is configured."""
     name = f"ssl.{store}.location"
     kind = unused.pop(f"ssl.{store}.type", "").strip().upper()
     if kind not in ("", "JKS", "PKCS12", "PEM", "JCEKS"):

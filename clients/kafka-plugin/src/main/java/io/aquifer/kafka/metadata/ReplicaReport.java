@@ -125,7 +125,7 @@ final class ReplicaReport {
                 .setForMs(millisSince(unexplainedNanos)).setReason("INTERNAL").setError(OUTSIDE).build());
     }
 
-    /** A failure no longer matters when its work is done, whoever did it. */
+    /** Whether the failed work is still pending. Another broker may have completed it. */
     private boolean matters(ReportedFailure failure) {
         if (failure.getTask() == KAFKA_TASK_COPY) {
             return last != null && last.getCopyLagSegments() > 0;

@@ -36,7 +36,7 @@ public final class Failures {
         return Ascii.truncate(error.getMessage() == null ? error.toString() : error.getMessage(), MAX_TEXT, "...");
     }
 
-    /** Records a failure and returns it. Kafka's cancellation of a task is none. */
+    /** Records a failure and returns it. A task that Kafka cancelled is not recorded. */
     public <E extends Throwable> E failed(TopicIdPartition partition, KafkaTask task, E error) {
         return failed(partition, task, error, 0);
     }
