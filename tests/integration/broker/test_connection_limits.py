@@ -1,13 +1,12 @@
 """Limits on connections, in `server.properties` and changed on a running broker."""
 
 import asyncio
-import socket
 from contextlib import AsyncExitStack
 
-import pytest
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.protocol.versions import ApiKey
 from fixtures.broker.node import StartBroker
+from fixtures.ipv6 import needs_ipv6
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
@@ -53,11 +52,18 @@ async def test_overrides_take_addresses_and_names(start_broker: StartBroker) -> 
     assert [await admitted(port, f"127.0.0.{n}") for n in (1, 2, 3, 4)] == [3, 2, 0, 1]
 
 
+@needs_ipv6
+async def test_an_empty_host_serves_both_families(start_broker: StartBroker) -> None:
+    node = await start_broker(
+        listeners="PLAINTEXT://:0",
+        advertised_listeners="PLAINTEXT://127.0.0.1:0",
+        max_connections_per_ip_overrides="127.0.0.1:1,::1:2",
+    )
+    assert [await admitted(node.port("PLAINTEXT"), each) for each in ("127.0.0.1", "::1")] == [1, 2]
+
+
+@needs_ipv6
 async def test_an_ipv6_override_matches_however_it_is_spelt(start_broker: StartBroker) -> None:
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("no IPv6 loopback")
     node = await start_broker(
         listeners="PLAINTEXT://[::1]:0", max_connections_per_ip_overrides="0:0:0:0:0:0:0:1:2"
     )

@@ -71,7 +71,7 @@ async def listen(
         server = KafkaServer(
             dispatch,
             listener=listener.name,
-            host=listener.host or "0.0.0.0",
+            host=listener.host,
             port=listener.port,
             max_request_bytes=config.max_request_bytes,
             request_budget=inter_broker_budget if listener.name == inter_broker else budget,

@@ -57,7 +57,7 @@ _NODE: Final = (
         "listeners",
         _LIST,
         ("PLAINTEXT://:9092",),
-        "Listeners as NAME://host:port. An empty host binds all interfaces; port 0 picks a free port.",
+        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; port 0 picks a free port.",
         validator=not_empty,
     ),
     define(

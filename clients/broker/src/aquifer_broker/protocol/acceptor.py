@@ -4,15 +4,15 @@ The event loop's own servers show a connection only after its handshake, and can
 """
 
 import asyncio
-import errno
 import socket
 import ssl
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Final
 
 import structlog
+from aquifer_rpc.process.sockets import listening_sockets
 
 from aquifer_broker.protocol.admission import Admission, Slot
 
@@ -22,7 +22,6 @@ _BACKLOG: Final = 512
 _ACCEPTS_PER_ITERATION: Final = 16
 """Few, so that a flood of handshakes leaves the event loop time for requests."""
 _RETRY_S: Final = 0.1
-_UNSUPPORTED_ADDRESS: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 
 
 class _Opening:
@@ -76,9 +75,9 @@ class Acceptor:
         self._loop: asyncio.AbstractEventLoop
 
     async def start(self, host: str, port: int) -> None:
-        """Listens on every address of the host. Raises `OSError` if that fails."""
+        """Listens on every address of the host, or on all if it is empty. Raises `OSError` if that fails."""
         self._loop = asyncio.get_running_loop()
-        self._sockets = await _bind(host, port)
+        self._sockets = await listening_sockets(host, port, backlog=_BACKLOG)
         self.port = self._sockets[0].getsockname()[1]
         self._resume()
 
@@ -181,25 +180,3 @@ class Acceptor:
             del self._handshakes[opening]
             if slot.occupant is opening:
                 self._admission.release(slot)
-
-
-async def _bind(host: str, port: int) -> list[socket.socket]:
-    """Skips addresses that this machine lacks, such as `::1` without IPv6, if the host has others."""
-    found = await asyncio.get_running_loop().getaddrinfo(
-        host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )
-    sockets: list[socket.socket] = []
-    addresses = list(dict.fromkeys((each[0], each[4]) for each in found))
-    with ExitStack() as undo:
-        for family, address in addresses:
-            try:
-                listening = socket.create_server(address, family=family, backlog=_BACKLOG)
-            except OSError as error:
-                has_others = sockets or (family, address) != addresses[-1]
-                if error.errno in _UNSUPPORTED_ADDRESS and has_others:
-                    continue
-                raise
-            sockets.append(undo.enter_context(listening))
-            listening.setblocking(False)
-        undo.pop_all()
-    return sockets

@@ -1,0 +1,56 @@
+"""Opens the listening sockets of servers that are not gRPC's."""
+
+import asyncio
+import errno
+import socket
+from contextlib import ExitStack
+from typing import Any, Final
+
+_UNSUPPORTED_ADDRESS: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+_FREE_PORT_ATTEMPTS: Final = 10
+
+_Address = tuple[socket.AddressFamily, tuple[Any, ...]]
+
+
+async def listening_sockets(host: str, port: int, *, backlog: int = 128) -> list[socket.socket]:
+    """Non-blocking sockets on every address of the host, all with one port. The caller closes them.
+
+    An empty host is every interface, over IPv4 and IPv6. Each family has its own socket, so an IPv4 client
+    keeps its plain address. An address that this machine lacks, such as `::1` without IPv6, is skipped if
+    the host has others. Port 0 takes a free one.
+
+    Raises:
+        OSError: the host does not resolve, or an address cannot be listened on.
+    """
+    found = await asyncio.get_running_loop().getaddrinfo(
+        host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+    )
+    addresses: list[_Address] = list(dict.fromkeys((each[0], each[4]) for each in found))
+    # The port that was free on the first address may be taken on another.
+    for _ in range(0 if port else _FREE_PORT_ATTEMPTS - 1):
+        try:
+            return _bind(addresses, port, backlog)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+    return _bind(addresses, port, backlog)
+
+
+def _bind(addresses: list[_Address], port: int, backlog: int) -> list[socket.socket]:
+    sockets: list[socket.socket] = []
+    with ExitStack() as undo:
+        for family, address in addresses:
+            try:
+                listening = socket.create_server(
+                    (address[0], port, *address[2:]), family=family, backlog=backlog
+                )
+            except OSError as error:
+                has_others = sockets or (family, address) != addresses[-1]
+                if error.errno in _UNSUPPORTED_ADDRESS and has_others:
+                    continue
+                raise
+            sockets.append(undo.enter_context(listening))
+            listening.setblocking(False)
+            port = listening.getsockname()[1]
+        undo.pop_all()
+    return sockets
