@@ -1,7 +1,13 @@
 # `make` prints this help. Everything runs in .venv, which is created on first use.
 .DEFAULT_GOAL := help
 SHELL := bash
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# Every pin in constraints.txt has a wheel for these.
+PYTHON_VERSIONS := 3.11 3.12 3.13 3.14
+version_of = $(shell $(1) -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2> /dev/null)
+is_supported = $(filter $(PYTHON_VERSIONS),$(call version_of,$(1)))
+PYTHON ?= $(firstword $(foreach each,$(PYTHON_VERSIONS:%=python%),$(if $(call is_supported,$(each)),$(each))) python3)
+WRONG_PYTHON = Aquifer needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS)), but $(PYTHON) \
+	$(or $(patsubst %,is %,$(call version_of,$(PYTHON))),does not run); name one with PYTHON=/path/to/python
 BIN := .venv/bin
 # The pins of these packages have no wheels for some Macs. There, pip takes the newest release that has one.
 UNPINNED_ON_MACOS := argon2-cffi-bindings|cryptography|google-re2
@@ -35,8 +41,9 @@ help: ## Print this help
 ##@ Set up
 setup: .venv/installed ## Create .venv with all packages (editable) and tools
 .venv/installed: requirements-dev.txt constraints.txt $(addsuffix /pyproject.toml,$(MEMBERS))
-	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Aquifer needs Python 3.11 or newer; set PYTHON=...")'
-	$(PYTHON) -m venv .venv
+	$(if $(call is_supported,$(PYTHON)),,$(error $(WRONG_PYTHON)))
+	@# Without --clear, an environment of another version would keep its interpreter.
+	$(PYTHON) -m venv $(if $(filter-out $(call version_of,$(PYTHON)),$(call version_of,$(BIN)/python)),--clear) .venv
 	@grep -vE '^($(UNPINNED_ON_MACOS))==' constraints.txt > .venv/constraints-macos.txt
 	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-build-isolation $(PINS) -r requirements-dev.txt
