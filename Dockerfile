@@ -30,7 +30,7 @@ FROM runtime AS storage
 COPY --from=storage-build /venv /venv
 ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
 EXPOSE 7100
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
 ENTRYPOINT ["aquifer-storage"]
 
 FROM build AS metadata-build
@@ -45,7 +45,7 @@ FROM runtime AS metadata
 COPY --from=metadata-build /venv /venv
 ENV AQUIFER_METADATA_GRPC__LISTEN=0.0.0.0:7200
 EXPOSE 7200
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
 ENTRYPOINT ["aquifer-metadata"]
 
 FROM build AS manager-build
@@ -65,7 +65,7 @@ VOLUME /var/lib/aquifer/data
 ENV AQUIFER_MANAGER_DATA_DIR=/var/lib/aquifer/data
 ENV AQUIFER_MANAGER_GRPC__LISTEN=0.0.0.0:7300
 EXPOSE 7300
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
 ENTRYPOINT ["aquifer-manager"]
 
 FROM build AS coordinator-build
@@ -82,7 +82,7 @@ FROM runtime AS coordinator
 COPY --from=coordinator-build /venv /venv
 ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
 EXPOSE 7800
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
 ENTRYPOINT ["aquifer-coordinator"]
 
 FROM build AS broker-build
@@ -100,7 +100,7 @@ COPY --from=broker-build /venv /venv
 RUN mkdir data
 VOLUME /var/lib/aquifer/data
 EXPOSE 9092 7400
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
 # The configuration is mounted: it names this node and its neighbours.
 ENTRYPOINT ["aquifer-broker"]
 CMD ["/etc/aquifer/server.properties"]

@@ -13,11 +13,13 @@ x-process: &process
     driver: json-file
     options: {max-size: 20m, max-file: "5"}
 
+# Often until a container is healthy, then rarely: each check starts a process.
 x-health: &health
-  interval: 5s
+  start_period: 2m
+  start_interval: 2s
+  interval: 30s
   timeout: 5s
-  retries: 12
-  start_period: 20s
+  retries: 3
 
 x-broker-properties: &broker-properties ./deploy/docker/server.properties:/etc/aquifer/server.properties:ro
 

@@ -27,6 +27,6 @@ COPY --from=broker-build /venv /venv
 RUN mkdir data
 VOLUME /var/lib/aquifer/data
 EXPOSE 9092 7400
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
 ENTRYPOINT ["aquifer-broker"]
 CMD ["/etc/aquifer/server.properties"]

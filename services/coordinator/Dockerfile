@@ -26,5 +26,5 @@ FROM runtime AS coordinator
 COPY --from=coordinator-build /venv /venv
 ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
 EXPOSE 7800
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
 ENTRYPOINT ["aquifer-coordinator"]

@@ -29,5 +29,5 @@ VOLUME /var/lib/aquifer/data
 ENV AQUIFER_MANAGER_DATA_DIR=/var/lib/aquifer/data
 ENV AQUIFER_MANAGER_GRPC__LISTEN=0.0.0.0:7300
 EXPOSE 7300
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
 ENTRYPOINT ["aquifer-manager"]

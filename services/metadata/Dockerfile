@@ -24,5 +24,5 @@ FROM runtime AS metadata
 COPY --from=metadata-build /venv /venv
 ENV AQUIFER_METADATA_GRPC__LISTEN=0.0.0.0:7200
 EXPOSE 7200
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
 ENTRYPOINT ["aquifer-metadata"]

@@ -24,5 +24,5 @@ FROM runtime AS storage
 COPY --from=storage-build /venv /venv
 ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
 EXPOSE 7100
-HEALTHCHECK --interval=5s --timeout=5s --start-period=30s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
 ENTRYPOINT ["aquifer-storage"]

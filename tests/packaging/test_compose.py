@@ -65,6 +65,9 @@ def test_every_service_that_stays_has_a_health_check(name: str) -> None:
     check = service["healthcheck"]
     assert check["test"][0] == "CMD"
     assert {"interval", "timeout", "retries", "start_period"} <= set(check)
+    # A start is noticed soon, and an idle stack starts few processes.
+    assert int(check["start_interval"].removesuffix("s")) <= 5
+    assert int(check["interval"].removesuffix("s")) >= 30
     assert service["restart"] == "unless-stopped"
 
 

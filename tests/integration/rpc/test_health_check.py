@@ -1,6 +1,8 @@
 """The health check that containers run."""
 
 import asyncio
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -58,3 +60,55 @@ async def test_a_container_asks_on_the_loopback_for_a_certificate_with_its_name(
         named = [*arguments, "--server-name", "storage.test"]
         assert await asyncio.to_thread(main, named) == 0, capsys.readouterr().err
         assert await asyncio.to_thread(main, [*named, "--server-name", "another.test"]) == 1
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_a_passing_check_loads_no_library_but_grpc(tmp_path: Path, is_secure: bool) -> None:
+    """Imports are most of its cost. A proxy in the container's environment is not for loopback."""
+    authority = Authority()
+    folder = TlsFolder(tmp_path / "tls").write(authority, pair=authority.issue())
+    tls = TlsServerSettings(
+        certificate_file=folder.certificate_file,
+        key_file=folder.key_file,
+        client_ca_file=folder.ca_file,
+    )
+    files = [
+        f"--ca={folder.ca_file}",
+        f"--certificate={folder.certificate_file}",
+        f"--key={folder.key_file}",
+    ]
+    settings = GrpcServerSettings(tls=tls if is_secure else None)
+    async with serving(ScriptedStorage(), settings=settings) as server:
+        argv = [sys.executable, "-Ximporttime", "-m", "aquifer_rpc.health_check", "--timeout=30"]
+        with hold_port() as closed:
+            done = await asyncio.to_thread(
+                subprocess.run,
+                [*argv, f"127.0.0.1:{server.port}", *(files if is_secure else ())],
+                env={"http_proxy": f"http://127.0.0.1:{closed.number}"},
+                capture_output=True,
+                text=True,
+                timeout=120,
+            )
+    assert done.returncode == 0, done.stderr
+    loaded = {line.rpartition("| ")[2].strip() for line in done.stderr.splitlines()}
+    assert "grpc" in loaded
+    assert not loaded & {"aquifer_core", "opentelemetry", "pydantic", "structlog"}
+
+
+@pytest.mark.parametrize(
+    ("option", "name", "problem"),
+    [
+        ("--ca", "absent", "cannot be read"),
+        ("--ca", "text", "valid PEM"),
+        ("--key", "text", "must be set together"),
+    ],
+)
+def test_a_bad_tls_file_is_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], option: str, name: str, problem: str
+) -> None:
+    (tmp_path / "text").write_text("no certificate")
+    with hold_port() as port:
+        assert main([f"127.0.0.1:{port.number}", option, str(tmp_path / name)]) == 1
+    [line] = capsys.readouterr().err.splitlines()
+    assert problem in line
+    assert name in line

@@ -3,21 +3,27 @@
 python -m aquifer_rpc.health_check 127.0.0.1:7100
 """
 
+# Containers start this every few seconds. Aquifer's client and the generated messages would triple its cost.
 import argparse
 import asyncio
+import codecs
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-from aquifer_core.errors import AquiferError
-from aquifer_core.text.escaping import one_line
-from grpc_health.v1 import health_pb2, health_pb2_grpc
+import grpc
 
-from aquifer_rpc.channel import connect
-from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
+from aquifer_rpc.auth.exposure import is_exposed
 
-_SERVING: Final = health_pb2.HealthCheckResponse.SERVING
+if TYPE_CHECKING:
+    from aquifer_rpc.settings import TlsClientSettings
+
+_CHECK: Final = "/grpc.health.v1.Health/Check"
+_SERVING: Final = b"\x08\x01"
+"""`HealthCheckResponse(status=SERVING)`; any other response is parsed."""
+
+_Files = tuple[Path | None, Path | None, Path | None]
+"""CA certificates, certificate and key."""
 
 
 async def check(
@@ -25,7 +31,7 @@ async def check(
     *,
     service: str = "",
     deadline_s: float = 3.0,
-    tls: TlsClientSettings | None = None,
+    tls: "TlsClientSettings | None" = None,
 ) -> str | None:
     """None if the server is serving, otherwise a one-line description of the problem.
 
@@ -35,16 +41,72 @@ async def check(
         deadline_s: covers connecting and the response; there are no retries.
         tls: None for plaintext.
     """
+    if tls is None:
+        return await _check(address, service, deadline_s, None, None)
+    files = (tls.ca_file, tls.certificate_file, tls.key_file)
+    return await _check(address, service, deadline_s, files, tls.server_name)
+
+
+async def _check(
+    address: str, service: str, deadline_s: float, files: _Files | None, server_name: str | None
+) -> str | None:
     try:
-        async with connect(address, settings=GrpcClientSettings(tls=tls)) as channel:
-            stub: Any = health_pb2_grpc.HealthStub(channel)
-            request = health_pb2.HealthCheckRequest(service=service)
-            answer = await call_unary(stub.Check, request, deadline_s=deadline_s, retry=False)
-    except AquiferError as error:
-        return f"{address}: {error.message}"
-    if answer.status == _SERVING:
+        async with _channel(address, files, server_name) as channel:
+            response = await channel.unary_unary(_CHECK)(_request(service), timeout=deadline_s)
+    except grpc.aio.AioRpcError as error:
+        problem = _file_problem(files) or f"{error.code().name}: {error.details()}"
+    except (OSError, ValueError) as error:
+        problem = _file_problem(files) or str(error)
+    else:
+        problem = "SERVING" if response == _SERVING else _status(response)
+    return None if problem == "SERVING" else f"{address}: {problem}"
+
+
+def _channel(address: str, files: _Files | None, server_name: str | None) -> grpc.aio.Channel:
+    options: list[tuple[str, int | str]] = [("grpc.use_local_subchannel_pool", 1)]
+    if not is_exposed(address):
+        options.append(("grpc.enable_http_proxy", 0))
+    if files is None:
+        return grpc.aio.insecure_channel(address, options=options)
+    authorities, certificates, key = (
+        None if each is None else each.read_bytes().removeprefix(codecs.BOM_UTF8) for each in files
+    )
+    if (certificates is None) is not (key is None):
+        # gRPC would abort the process.
+        raise ValueError("the certificate and its key must be set together")
+    if server_name is not None:
+        options.append(("grpc.ssl_target_name_override", server_name))
+    credentials = grpc.ssl_channel_credentials(authorities, key, certificates)
+    return grpc.aio.secure_channel(address, credentials, options=options)
+
+
+def _request(service: str) -> bytes:
+    if not service:
+        return b""
+    from grpc_health.v1.health_pb2 import HealthCheckRequest  # noqa: PLC0415
+
+    return HealthCheckRequest(service=service).SerializeToString()
+
+
+def _status(response: bytes) -> str:
+    from grpc_health.v1.health_pb2 import HealthCheckResponse  # noqa: PLC0415
+
+    return HealthCheckResponse.ServingStatus.Name(HealthCheckResponse.FromString(response).status)
+
+
+def _file_problem(files: _Files | None) -> str | None:
+    """What is wrong with the TLS files, which gRPC reports only as a failed connection."""
+    if files is None:
         return None
-    return f"{address}: {health_pb2.HealthCheckResponse.ServingStatus.Name(answer.status)}"
+    from aquifer_core.errors import InvalidConfigurationError  # noqa: PLC0415
+
+    from aquifer_rpc.tls.files import TlsFiles  # noqa: PLC0415
+
+    try:
+        TlsFiles(authorities=files[0], certificates=files[1], key=files[2], interval_s=0)
+    except InvalidConfigurationError as error:
+        return error.message
+    return None
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -61,23 +123,14 @@ def main(arguments: list[str] | None = None) -> int:
     )
     given = parser.parse_args(arguments)
     files = (given.ca, given.certificate, given.key)
-    tls = TlsClientSettings(
-        ca_file=files[0],
-        certificate_file=files[1],
-        key_file=files[2],
-        server_name=given.server_name,
-    )
-    wrong = asyncio.run(
-        check(
-            given.address,
-            service=given.service,
-            deadline_s=given.timeout,
-            tls=tls if any(files) else None,
-        )
-    )
-    if wrong is not None:
-        print(one_line(wrong), file=sys.stderr)  # noqa: T201
-    return int(wrong is not None)
+    tls = files if any(files) else None
+    wrong = asyncio.run(_check(given.address, given.service, given.timeout, tls, given.server_name))
+    if wrong is None:
+        return 0
+    from aquifer_core.text.escaping import one_line  # noqa: PLC0415
+
+    print(one_line(wrong), file=sys.stderr)  # noqa: T201
+    return 1
 
 
 if __name__ == "__main__":
