@@ -13,6 +13,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 from aquifer_standalone.ports import hold_port
+from fixtures.ipv6 import needs_ipv6
 from fixtures.polling import eventually
 from fixtures.tls_authority import Authority
 
@@ -123,3 +124,16 @@ async def test_a_name_grows_from_one_address_and_shrinks_to_another(world):
     for hosts in ((A,), HOSTS, (B,), (C,)):
         names.hosts = hosts
         await settle(channel, hosts)
+
+
+@needs_ipv6
+@pytest.mark.parametrize("host", ["[::1]", "::1"])
+async def test_an_ipv6_address_needs_no_brackets(host):
+    server = replica("six", asyncio.Event())
+    port = server.add_insecure_port("[::1]:0")
+    await server.start()
+    try:
+        async with connect(f"{host}:{port}") as channel:
+            assert await call_unary(channel.unary_unary("/t.T/Name"), b"", deadline_s=30) == b"six"
+    finally:
+        await server.stop(0)

@@ -17,6 +17,7 @@ from aquifer_admin.web.settings import (
     ConsoleSettings,
     parse_address,
     parse_hosts,
+    parse_listen,
     parse_viewer,
 )
 
@@ -69,7 +70,7 @@ async def console(
 ) -> Report:
     """Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file."""
     settings = ConsoleSettings(
-        listen=parse_address("--listen", listen),
+        listen=parse_listen(listen),
         allowed_hosts=parse_hosts(allow_host or []),
         prices=load_prices(prices),
         collector=str(parse_address("--collector", collector)) if collector else None,

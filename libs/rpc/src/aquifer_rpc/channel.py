@@ -1,6 +1,7 @@
 """Client channel over one or more addresses."""
 
 import asyncio
+import ipaddress
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -48,10 +49,20 @@ def connect(
         InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
     """
     texts = target.split(",") if isinstance(target, str) else target
-    targets = list(dict.fromkeys(text.strip() for text in texts if text.strip()))
+    targets = list(dict.fromkeys(_bracketed(text.strip()) for text in texts if text.strip()))
     return Channel(
         targets, settings or GrpcClientSettings(), witness, identity=identity, is_source=is_source
     )
+
+
+def _bracketed(target: str) -> str:
+    """Adds the brackets that `$(POD_IP):7800` lacks in a pod with an IPv6 address."""
+    host, _, port = target.rpartition(":")
+    try:
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return target
+    return f"[{host}]:{port}"
 
 
 def check_credentials(settings: GrpcClientSettings) -> None:

@@ -4,12 +4,14 @@ import asyncio
 import json
 import signal
 import sys
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
-from aquifer_admin.web.settings import TraceViewer
+from aquifer_admin.web.settings import TraceViewer, parse_listen
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.trace_collector import TraceCollector
+from fixtures.ipv6 import needs_ipv6
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import SHOWN_MARKUP, TRACE_ID, add_trace, fill, running_console
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
@@ -192,3 +194,14 @@ async def test_the_command_prints_its_url_refuses_a_taken_port_and_stops_cleanly
         process.send_signal(signal.SIGTERM)
         await process.communicate()
     assert process.returncode == 0
+
+
+@needs_ipv6
+@pytest.mark.parametrize("listen", ["0.0.0.0:0", "[::]:0", ":0"])
+async def test_every_interface_means_both_families(closed, listen):
+    endpoints = dict.fromkeys(ROLES, closed)
+    async with running_console(endpoints, listen=parse_listen(listen)) as visitor:
+        for host in ("127.0.0.1", "[::1]"):
+            url = f"http://{host}:{urlsplit(visitor.url).port}/healthz"
+            async with aiohttp.request("GET", url) as response:
+                assert response.ok

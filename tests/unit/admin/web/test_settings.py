@@ -8,6 +8,7 @@ from aquifer_admin.web.settings import (
     ConsoleSettings,
     parse_address,
     parse_hosts,
+    parse_listen,
     parse_viewer,
 )
 
@@ -26,12 +27,14 @@ from aquifer_admin.web.settings import (
         (DEFAULT_LISTEN, "", False),
         ("0.0.0.0:7900", "192.0.2.1:7900", True),
         ("0.0.0.0:7900", "other.example.com:7900", False),
+        (":7900", "[2001:db8::1]:7900", True),
+        (":7900", "other.example.com:7900", False),
         ("ops.example.com:7900", "ops.example.com:7900", True),
     ],
 )
 def test_the_host_check(listen, header, is_allowed):
     hosts = parse_hosts(["a, Console.example.com:443", ""])
-    settings = ConsoleSettings(listen=parse_address("--listen", listen), allowed_hosts=hosts)
+    settings = ConsoleSettings(listen=parse_listen(listen), allowed_hosts=hosts)
     assert is_allowed_host(header, settings) == is_allowed
 
 

@@ -17,6 +17,7 @@ from aiohttp.http import HttpProcessingError
 from aquifer_core.bounds.console import CONSOLE_REQUEST
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.auth.exposure import is_loopback
+from aquifer_rpc.process.sockets import listening_sockets
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry.findings import FindingsGauge
 from opentelemetry.metrics import get_meter_provider
@@ -115,14 +116,18 @@ async def _health(_: web.Request) -> web.Response:
 
 
 async def _listen(runner: web.AppRunner, address: Address) -> Address:
+    # As for the gRPC services, either wildcard means both address families.
+    is_wildcard = address.ip is not None and address.ip.is_unspecified
     try:
-        await web.TCPSite(runner, address.host, address.port).start()
+        sockets = await listening_sockets("" if is_wildcard else address.host, address.port or 0)
     except OSError as error:
         is_lookup = isinstance(error, socket.gaierror)
         cause = os.strerror(error.errno) if error.errno and not is_lookup else error.strerror
         raise InvalidConfigurationError(
             f"cannot listen on {address}: {cause or error}; choose another address with --listen"
         ) from error
+    for each in sockets:
+        await web.SockSite(runner, each).start()
     return replace(address, port=runner.addresses[0][1])
 
 

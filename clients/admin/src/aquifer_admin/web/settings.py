@@ -94,6 +94,12 @@ def parse_address(option: str, text: str) -> Address:
     return address
 
 
+def parse_listen(text: str) -> Address:
+    """Reads `--listen`, where an empty host is every interface, as in a broker's `listeners`."""
+    has_no_host = re.fullmatch(r":\d+", text.strip())
+    return parse_address("--listen", f"0.0.0.0{text.strip()}" if has_no_host else text)
+
+
 def parse_hosts(texts: list[str]) -> frozenset[str]:
     """The names in values of `--allow-host`, each a comma-separated list. Raises `BadParameter`."""
     hosts = set()
