@@ -85,6 +85,9 @@ async def test_a_trace_crosses_services_and_streams(
     assert served.attributes["rpc.service"] == "test.Traced"
     assert served.attributes["rpc.method"] == "Relay"
     assert served.attributes["rpc.grpc.status_code"] == 0
+    for span in (served, called):
+        assert span.attributes["rpc.system.name"] == "grpc"
+        assert span.attributes["rpc.response.status_code"] == "OK"
     assert streamed.attributes["aquifer.request_id"] == "request-7"
     assert streamed.instance == "one"
     # Open to the end of the iteration, which takes the back service 3 x 50 ms.

@@ -33,6 +33,7 @@ class CallRecord:
             f"{service}/{name}",
             kind=SpanKind.CLIENT,
             attributes={
+                semconv.RPC_SYSTEM_NAME.key: "grpc",
                 semconv.RPC_SYSTEM.key: "grpc",
                 semconv.RPC_SERVICE.key: service,
                 semconv.RPC_METHOD.key: name,
@@ -57,6 +58,7 @@ class CallRecord:
             {semconv.RPC_METHOD.key: self._method, semconv.RPC_CODE_NAME.key: code.name},
         )
         if self._span.is_recording():
+            self._span.set_attribute(semconv.RPC_STATUS.key, code.name)
             self._span.set_attribute(semconv.RPC_CODE.key, code.value[0])
             if isinstance(exc, AquiferError):
                 self._span.set_attribute(semconv.ERROR_REASON.key, exc.reason.value)

@@ -65,6 +65,7 @@ def _names(method: str) -> _Names:
     return _Names(
         span=f"{service}/{name}",
         attributes={
+            semconv.RPC_SYSTEM_NAME.key: "grpc",
             semconv.RPC_SYSTEM.key: "grpc",
             semconv.RPC_SERVICE.key: service,
             semconv.RPC_METHOD.key: name,
@@ -170,6 +171,7 @@ class RpcRecord:
 
     def _end_span(self) -> None:
         if self._span.is_recording():
+            self._span.set_attribute(semconv.RPC_STATUS.key, self.code.name)
             self._span.set_attribute(semconv.RPC_CODE.key, self.code.value[0])
             if self._reason is not None:
                 self._span.set_attribute(semconv.ERROR_REASON.key, self._reason.value)

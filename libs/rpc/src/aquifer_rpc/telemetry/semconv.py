@@ -95,14 +95,36 @@ ROUTINE: Final = Attribute(
 )
 KAFKA_API: Final = Attribute(key="aquifer.kafka.api", doc="Kafka API, for example `FETCH`.")
 
-RPC_SYSTEM: Final = Attribute(key="rpc.system", doc="Always `grpc`.")
-RPC_SERVICE: Final = Attribute(key="rpc.service", doc="Full name of the service.")
-RPC_METHOD: Final = Attribute(key="rpc.method", doc="Name of the RPC.")
-RPC_CODE: Final = Attribute(key="rpc.grpc.status_code", doc="Status code, as a number.")
+RPC_SYSTEM_NAME: Final = Attribute(key="rpc.system.name", doc="Always `grpc`.")
+RPC_METHOD: Final = Attribute(
+    key="rpc.method",
+    doc="Name of the RPC on spans, and `/{service}/{method}` on metrics."
+    " The full name that OpenTelemetry now puts here is the span's name.",
+)
+RPC_STATUS: Final = Attribute(key="rpc.response.status_code", doc="Status code, such as `OK`.")
+RPC_SYSTEM: Final = Attribute(
+    key="rpc.system", doc="Always `grpc`. OpenTelemetry has replaced it with `rpc.system.name`."
+)
+RPC_SERVICE: Final = Attribute(
+    key="rpc.service", doc="Full name of the service. OpenTelemetry has deprecated it."
+)
+RPC_CODE: Final = Attribute(
+    key="rpc.grpc.status_code",
+    doc="Status code, as a number. OpenTelemetry has replaced it with `rpc.response.status_code`.",
+)
 RPC_CODE_NAME: Final = Attribute(key="aquifer.rpc.code", doc="Status code, by name.")
 PEER_ADDRESS: Final = Attribute(key="network.peer.address", doc="Address of the peer.")
 
-_RPC = (RPC_SYSTEM, RPC_SERVICE, RPC_METHOD, RPC_CODE, ERROR_REASON, REQUEST_ID)
+_RPC = (
+    RPC_SYSTEM_NAME,
+    RPC_METHOD,
+    RPC_STATUS,
+    RPC_SYSTEM,
+    RPC_SERVICE,
+    RPC_CODE,
+    ERROR_REASON,
+    REQUEST_ID,
+)
 
 SERVER_SPAN: Final = Span(
     name="{service}/{method}",
