@@ -13,6 +13,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.app.address_overrides import AddressOverrides
 from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.app.own_name import own_name_check
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.admission import Admission
@@ -97,6 +98,10 @@ async def listen(
                 interval_s=_STALL_CHECK_INTERVAL_S,
             )
         )
+    # Other listeners' names may resolve only where their clients are.
+    for each in config.advertised_listeners:
+        if each.name == config.security.inter_broker.name and each.host:
+            await starting.enter_async_context(own_name_check(each.name, each.host))
     return servers
 
 
