@@ -4,6 +4,7 @@ import asyncio
 import os
 import pty
 import signal
+import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -58,6 +59,29 @@ async def test_an_interrupted_command_does_not_wait_for_a_service_that_is_silent
                 await process.wait()
     assert (process.returncode, out) == (130, b"")
     assert b"Traceback" not in err
+
+
+def test_a_signal_that_reaches_another_thread_wakes_the_command():
+    program = """
+import asyncio, signal, sys, threading, typer
+from aquifer_admin.terminal.command import command
+
+async def wait(session):
+    def interrupt():
+        while sys._current_frames()[threading.main_thread().ident].f_code.co_name != "select":
+            pass
+        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+    threading.Thread(target=interrupt).start()
+    await asyncio.Event().wait()
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+app = typer.Typer()
+command(app, "wait")(wait)
+app([])
+"""
+    assert (
+        subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 130
+    )
 
 
 async def test_interrupt_at_confirmation_prompt_exits_at_once() -> None:

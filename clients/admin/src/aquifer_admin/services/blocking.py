@@ -1,9 +1,12 @@
 """Runs blocking client calls without delaying an interrupt."""
 
 import asyncio
+import signal
+import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import ExitStack, contextmanager, suppress
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -30,3 +33,21 @@ async def in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
 
     threading.Thread(target=run, daemon=True, name="kafka").start()
     return await asyncio.wrap_future(answer)
+
+
+@contextmanager
+def waking_on_signals() -> Iterator[None]:
+    """Makes every signal wake the running event loop, which `asyncio.run` does not.
+
+    Otherwise one that reaches another thread, or arrives just as the loop starts to wait, is not
+    handled before the next timer.
+    """
+    loop = asyncio.get_running_loop()
+    with ExitStack() as stack:
+        receiver, sender = map(stack.enter_context, socket.socketpair())
+        sender.setblocking(False)
+        loop.add_reader(receiver, receiver.recv, 4096)
+        stack.callback(loop.remove_reader, receiver)
+        with suppress(ValueError):  # not the main thread
+            stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(sender.fileno()))
+        yield

@@ -21,6 +21,7 @@ from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
 
 from aquifer_admin.cluster.lookup import serves_only_apache_kafka
+from aquifer_admin.services.blocking import waking_on_signals
 from aquifer_admin.services.connection import ConnectionOptions, KafkaOptions, Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.terminal.kafka_options import ApacheBootstrapOption, ConfigOption, PropertyOption
@@ -162,9 +163,10 @@ def command(
             options = _connection_options(shared)
 
             async def answer() -> Report:
-                async with Session(options) as session:
-                    work = function(session, **arguments)  # type: ignore[call-arg]
-                    return await _explained(session, work, kafka_tool, nodes_only=nodes_only)
+                with waking_on_signals():
+                    async with Session(options) as session:
+                        work = function(session, **arguments)  # type: ignore[call-arg]
+                        return await _explained(session, work, kafka_tool, nodes_only=nodes_only)
 
             report = asyncio.run(answer())
             emit(report, as_json=shared["as_json"])
