@@ -81,6 +81,20 @@ external:
     storage: {}
     metadata: {}
 
+# Services for Kafka clients outside this Kubernetes cluster, one for each broker and one to bootstrap from. They need security.enabled.
+externalClients:
+  # Brokers advertise <pod name>.<domain> to these clients; empty for no Services.
+  domain: ""
+  port: 9094
+  # LoadBalancer, or ClusterIP behind a gateway that passes TLS through.
+  type: LoadBalancer
+  # The networks that a load balancer admits; empty for all.
+  sourceRanges: []
+  # Of each Service. $(HOST) in a value is the name that must lead to it.
+  annotations: {}
+  # A Secret with tls.crt and tls.key for *.<domain>. If empty, the certificate of `tls` must have that name.
+  tlsSecret: ""
+
 # OTLP/gRPC collector, such as http://otel-collector:4317.
 otlpEndpoint: ""
 clusterDomain: cluster.local
@@ -101,6 +115,7 @@ migration:
 
 # Every component also takes imageTag, env (a map of variables), envFrom, volumes, volumeMounts, podAnnotations, podLabels,
 # nodeSelector, tolerations, affinity, topologySpreadConstraints and priorityClassName.
+# An upgrade keeps a number of pods that was set outside Helm, unless `replicas` changes with it.
 storage:
   replicas: 2
   maxUnavailable: 1
@@ -148,13 +163,14 @@ coordinator:
 
 broker:
   enabled: false
-  # Run only stateless brokers: a Deployment instead of the StatefulSet. They hold only coordinated topics.
+  # Run only stateless brokers, instead of those with volumes. They hold only coordinated topics.
   stateless: false
   replicas: 3
   maxUnavailable: 1
   # The chart adds aquifer.shutdown.isr.wait.ms, which is 8 minutes unless `config` sets it.
   terminationGracePeriodSeconds: 90
   # A broker is ready when it is back in its ISRs. This is time for clients to learn its new address before the next one stops.
+  # A named stateless broker waits as long before it starts.
   minReadySeconds: 60
   resources:
     requests: {cpu: "1", memory: 2Gi}
@@ -177,8 +193,11 @@ console:
 
 # Stateless brokers take the values of `broker`. One given here replaces it; `config` and `env` are merged.
 statelessBroker:
-  # Run them beside the StatefulSet.
+  # Run them beside the brokers with volumes.
   enabled: false
+  # Besides the `replicas` of the Deployment, pods of a StatefulSet whose addresses outlive them.
+  # auto: 2 with broker.stateless, unless `config` has advertised.listeners; otherwise 0.
+  namedReplicas: auto
   minReadySeconds: 10
   # The emptyDir of their log directory, such as {sizeLimit: 20Gi} or {medium: Memory}.
   scratch: {}

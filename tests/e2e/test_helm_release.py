@@ -5,12 +5,21 @@ import re
 import aiohttp
 import pytest
 from aquifer_standalone.supervisor import Supervisor
-from fixtures.deployment.helm import DOMAIN, LocalKubelet, pods, render, secret_data
+from fixtures.deployment.helm import (
+    DOMAIN,
+    HOST_ANNOTATION,
+    LocalKubelet,
+    pods,
+    render,
+    secret_data,
+)
 from fixtures.deployment.main_job import aquifer_command, run_coordinated_job, run_main_job, succeed
 from fixtures.deployment.port_map import PortMap
 from fixtures.polling import eventually
 
 PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092, "console": 7900}
+EXTERNAL = {"domain": "kafka.test", "annotations": {HOST_ANNOTATION: "$(HOST)"}}
+EXTERNAL_BOOTSTRAP = "aquifer-bootstrap.kafka.test:9094"
 
 
 def client_security(manifests, folder):
@@ -55,7 +64,12 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
         metadata={"replicas": 1},
         manager={"replicas": min(2, brokers), "env": {"AQUIFER_MANAGER_TASK_INTERVAL_MS": 1000}},
         coordinator={"replicas": 1 if secure else 2},
-        statelessBroker={"enabled": secure, "replicas": 1},
+        statelessBroker={
+            "enabled": True,
+            "replicas": int(not secure),
+            "namedReplicas": int(secure),
+        },
+        externalClients=EXTERNAL if secure else {},
         broker={
             "enabled": True,
             "replicas": brokers,
@@ -84,7 +98,7 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 data_dir=tmp_path,
             )
             await run_coordinated_job(
-                address("bootstrap"),
+                network.addresses[EXTERNAL_BOOTSTRAP] if secure else address("bootstrap"),
                 s3_server.client(),
                 bucket,
                 brokers=sum(pod.container["name"] == "broker" for pod in pods(manifests)),

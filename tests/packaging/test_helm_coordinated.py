@@ -97,14 +97,15 @@ def test_a_stateless_broker_advertises_a_name_that_the_certificate_covers(
     assert (config.rack, config.unknown_keys) == ("zone-a", ())
 
 
-def test_stateless_brokers_replace_the_statefulset(tmp_path):
+def test_stateless_brokers_replace_those_with_volumes(tmp_path):
     """DL-66: no broker has a volume or an id."""
     manifests = render(
         broker=STATELESS | {"replicas": 5},
         statelessBroker={"scratch": {"medium": "Memory"}},
         security={"enabled": False},
     )
-    assert set(of_kind(manifests, "StatefulSet")) == {"aquifer-manager"}
+    assert set(of_kind(manifests, "StatefulSet")) == {"aquifer-manager", "aquifer-named"}
+    assert "volumeClaimTemplates" not in manifests["StatefulSet", "aquifer-named"]["spec"]
     brokers = pods_of(manifests, "stateless")
     assert len(brokers) == 5
     pod, config = brokers[0], config_of(manifests, brokers[0], tmp_path)

@@ -28,6 +28,7 @@ def reused(tmp_path_factory):
         values["gcs"],
         values["azure"],
         values["zones"],
+        values["externalClients"],
         values["storage"]["minReadySeconds"],
         values["metadata"]["minReadySeconds"],
         values["manager"]["minReadySeconds"],

@@ -1,4 +1,4 @@
-"""The chart on a real control plane: upgrades, rollouts, drains and zones."""
+"""The chart on a real control plane: upgrades, scaling, rollouts, drains and zones."""
 
 import subprocess
 import sys
@@ -13,13 +13,22 @@ from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually_sync
 
 RELEASE = "3d8b3ad4"
+RELEASE_WITH_STATELESS = "6c16e058"
 BROKERS = {"enabled": True, "minReadySeconds": 0}
+STATELESS = BROKERS | {"stateless": True}
+DEPLOYMENT = f"{APPS}/deployments/aquifer-stateless"
 BUDGET = "/apis/policy/v1/namespaces/aquifer/poddisruptionbudgets/aquifer-broker"
 QUIET_S = 5
 
 
 def succeed(result):
     assert result.returncode == 0, result.stderr
+
+
+def released_chart(commit, folder):
+    archive = subprocess.check_output(["git", "archive", commit, "deploy/helm"], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return folder / "deploy/helm"
 
 
 def tag(pod_spec):
@@ -55,9 +64,7 @@ def ready_brokers(control_plane):
 
 def test_the_released_chart_upgrades_one_component_at_a_time(control_plane, tmp_path):
     plane = control_plane
-    archive = subprocess.check_output(["git", "archive", RELEASE, "deploy/helm"], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    succeed(plane.helm("install", tmp_path / "deploy/helm", broker=BROKERS))
+    succeed(plane.helm("install", released_chart(RELEASE, tmp_path), broker=BROKERS))
     expected, before = workload_tags(plane), plane.items(f"{CORE}/secrets")
     assert __version__ not in expected.values()
     for component in ("metadata", "storage", "manager", "coordinator", "broker", "console"):
@@ -98,18 +105,14 @@ def test_a_new_volume_size_is_refused_with_a_remedy_that_keeps_the_pods(ready_br
     def upgrade(size):
         return plane.helm("upgrade", CHART, broker=BROKERS | {"persistence": {"size": size}})
 
-    def pod_ids():
-        pods = plane.items(f"{CORE}/pods")
-        return {pod["metadata"]["uid"] for name, pod in pods.items() if "broker" in name}
-
-    before = pod_ids()
+    before = pod_ids(plane, "aquifer-broker-")
     assert "--cascade=orphan" in upgrade("204800Mi").stderr
     plane.call("DELETE", f"{APPS}/statefulsets/aquifer-broker?propagationPolicy=Orphan")
     eventually_sync(lambda: "aquifer-broker" not in plane.items(f"{APPS}/statefulsets"))
     succeed(upgrade("204800Mi"))
     succeed(upgrade("200Gi"))
     time.sleep(QUIET_S)
-    assert pod_ids() == before
+    assert pod_ids(plane, "aquifer-broker-") == before
 
 
 def test_a_broker_reads_its_zone_with_the_rights_that_the_chart_gives_it(control_plane, tmp_path):
@@ -146,3 +149,84 @@ def test_a_broker_reads_its_zone_with_the_rights_that_the_chart_gives_it(control
     assert "has no label" in run("bare", pod["serviceAccountName"]).stderr
     succeed(run("zoned", pod["serviceAccountName"]))
     assert (tmp_path / "zone").read_text() == "b\n"
+
+
+def scale(plane, count):
+    plane.call("PATCH", f"{DEPLOYMENT}/scale?fieldManager=kubectl", {"spec": {"replicas": count}})
+
+
+def replicas(plane):
+    return plane.call("GET", DEPLOYMENT)["spec"]["replicas"]
+
+
+def pod_ids(plane, prefix):
+    pods = plane.items(f"{CORE}/pods")
+    return {name: pod["metadata"]["uid"] for name, pod in pods.items() if name.startswith(prefix)}
+
+
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_upgrades_keep_a_count_set_outside_helm(control_plane, tmp_path, server_side):
+    plane, mode = control_plane, f"--server-side={server_side}"
+    released = released_chart(RELEASE_WITH_STATELESS, tmp_path)
+    succeed(plane.helm("install", released, mode, broker=STATELESS))
+
+    def upgrade(*options, **own):
+        result = plane.helm("upgrade", CHART, mode, *options, broker=STATELESS, statelessBroker=own)
+        succeed(result)
+        return result.stdout
+
+    for count in (9, 4):
+        scale(plane, count)
+        notes = upgrade()
+        assert replicas(plane) == count
+        assert f"aquifer-stateless was scaled outside Helm and keeps its {count} replicas" in notes
+    scale(plane, 5)
+    assert "scaled outside" not in upgrade(replicas=5)
+    upgrade(f"--force-conflicts={server_side}", replicas=6)
+    assert replicas(plane) == 6
+    upgrade(replicas=None)
+    assert replicas(plane) == 6
+
+
+def test_stateless_brokers_of_the_released_chart_move_to_names_without_a_gap(
+    control_plane, tmp_path
+):
+    plane = control_plane
+    succeed(
+        plane.helm("install", released_chart(RELEASE_WITH_STATELESS, tmp_path), broker=STATELESS)
+    )
+
+    def is_ready(path, prefix, count):
+        plane.make_ready(prefix)
+        return plane.call("GET", path)["status"].get("readyReplicas") == count
+
+    def upgrade(*values):
+        return plane.helm("upgrade", CHART, "--reuse-values", *(f"--set={each}" for each in values))
+
+    eventually_sync(lambda: is_ready(DEPLOYMENT, "aquifer-stateless-", 3), 180, 0.5)
+    old = pod_ids(plane, "aquifer-stateless-")
+    assert "only ready brokers" in upgrade("statelessBroker.replicas=0").stderr
+
+    # The number changes with the chart, and Helm still owns it.
+    succeed(upgrade("broker.replicas=4", "broker.minReadySeconds=1"))
+    assert replicas(plane) == 4
+    eventually_sync(lambda: len(pod_ids(plane, "aquifer-named-")) == 2)
+    assert old.items() <= pod_ids(plane, "aquifer-stateless-").items()
+
+    before = pod_ids(plane, "aquifer-named-")
+    for name in before:
+        plane.call("DELETE", f"{CORE}/pods/{name}")
+    eventually_sync(lambda: pod_ids(plane, "aquifer-named-").keys() == before.keys())
+    for name, uid in before.items():
+        pod = plane.call("GET", f"{CORE}/pods/{name}")
+        assert pod["metadata"]["uid"] != uid
+        assert (pod["spec"]["hostname"], pod["spec"]["subdomain"]) == (name, "aquifer-broker")
+
+    named = f"{APPS}/statefulsets/aquifer-named"
+    eventually_sync(lambda: is_ready(named, "aquifer-named-", 2), 180, 0.5)
+    external = "externalClients.domain=kafka.example.com,externalClients.tlsSecret=public"
+    succeed(upgrade("statelessBroker.replicas=0", external))
+    eventually_sync(lambda: not pod_ids(plane, "aquifer-stateless-"), 180, 0.5)
+    selector = plane.call("GET", f"{CORE}/services/aquifer-named-0")["spec"]["selector"]
+    query = ",".join(f"{key}={value}" for key, value in selector.items())
+    assert plane.items(f"{CORE}/pods?labelSelector={query}").keys() == {"aquifer-named-0"}

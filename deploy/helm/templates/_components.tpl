@@ -1,4 +1,4 @@
-{{/* What is deployed, and with which values. The component `stateless` is the stateless brokers. */}}
+{{/* What is deployed, and with which values. Stateless brokers are `stateless`, a Deployment, and `named`, a StatefulSet. */}}
 
 {{/* The deployed components, separated by spaces. Takes $. */}}
 {{- define "aquifer.components" -}}
@@ -7,9 +7,25 @@ storage metadata
 {{- if $broker.enabled }} manager
 {{- if (.Values.coordinator).enabled }} coordinator{{ end }}
 {{- if not $broker.stateless }} broker{{ end }}
-{{- if or $broker.stateless (.Values.statelessBroker).enabled }} stateless{{ end }}
+{{- if or $broker.stateless (.Values.statelessBroker).enabled }}
+{{- if ne (toString (.Values.statelessBroker).replicas) "0" }} stateless{{ end }}
+{{- if ne (include "aquifer.namedReplicas" .) "0" }} named{{ end }}
+{{- end }}
 {{- range (.Values.zones).names }} storage-{{ . }}{{ end }}
 {{- end }}
+{{- end }}
+
+{{/*
+How many stateless brokers keep their name. A quiet client needs one known address that outlives the pods.
+Brokers with disks have such names, and addresses given in `config` are the operator's choice. Takes $.
+*/}}
+{{- define "aquifer.namedReplicas" -}}
+{{- $own := .Values.statelessBroker | default dict -}}
+{{- $count := dig "namedReplicas" "auto" $own | toString -}}
+{{- $config := merge dict ($own.config | default dict) (.Values.broker.config | default dict) -}}
+{{- if ne $count "auto" }}{{ $count }}
+{{- else if and .Values.broker.stateless (not (hasKey $config "advertised.listeners")) }}2
+{{- else }}0{{ end -}}
 {{- end }}
 
 {{/* Not empty if the console is deployed. It serves no gRPC, so it is not among the components. Takes $. */}}
@@ -23,9 +39,14 @@ storage metadata
 {{ if include "aquifer.components" (first .) | splitList " " | has (last .) }}true{{ end }}
 {{- end }}
 
+{{/* Not empty for both kinds of stateless brokers. */}}
+{{- define "aquifer.isStateless" -}}
+{{ if has (last .) (list "stateless" "named") }}true{{ end }}
+{{- end }}
+
 {{/* The name of the component's image and token. */}}
 {{- define "aquifer.program" -}}
-{{ if eq (last .) "stateless" }}broker{{ else if include "aquifer.zoneOf" . }}storage{{ else }}{{ last . }}{{ end }}
+{{ if include "aquifer.isStateless" . }}broker{{ else if include "aquifer.zoneOf" . }}storage{{ else }}{{ last . }}{{ end }}
 {{- end }}
 
 {{/*
@@ -47,8 +68,11 @@ defaults that an earlier chart lacks are repeated here.
 {{- $layers = prepend $layers (dict "replicas" 2 "maxUnavailable" 1 "minReadySeconds" 10 "terminationGracePeriodSeconds" 60 "resources" $resources) -}}
 {{- else if eq (last .) "console" -}}
 {{- $layers = prepend $layers (dict "resources" (dict "requests" (dict "cpu" "100m" "memory" "256Mi"))) -}}
-{{- else if eq (last .) "stateless" -}}
+{{- else if include "aquifer.isStateless" . -}}
 {{- $layers = list $values.broker (dict "minReadySeconds" 10 "scratch" dict) $values.statelessBroker -}}
+{{- if eq (last .) "named" -}}
+{{- $layers = append $layers (dict "replicas" (include "aquifer.namedReplicas" (first .) | int)) -}}
+{{- end -}}
 {{- end -}}
 {{- $own := dict "config" dict "env" dict -}}
 {{- range $layer := compact $layers -}}

@@ -2,12 +2,39 @@
 
 {{/* The component's kind of workload. This and the following take (list $ COMPONENT). */}}
 {{- define "aquifer.kind" -}}
-{{ has (last .) (list "manager" "broker") | ternary "StatefulSet" "Deployment" }}
+{{ has (last .) (list "manager" "broker" "named") | ternary "StatefulSet" "Deployment" }}
 {{- end }}
 
-{{/* The `spec` of the component's installed workload, as JSON. */}}
+{{/* The component's installed workload, as JSON. */}}
 {{- define "aquifer.installed" -}}
-{{ (lookup "apps/v1" (include "aquifer.kind" .) (first .).Release.Namespace (include "aquifer.name" .)).spec | default dict | toJson }}
+{{ lookup "apps/v1" (include "aquifer.kind" .) (first .).Release.Namespace (include "aquifer.name" .) | default dict | toJson }}
+{{- end }}
+
+{{/*
+As JSON: the `count` of pods to render, if any, and the `value` to record in the annotation aquifer/replicas.
+A count set by `kubectl scale` or an autoscaler stays until the value changes. The exceptions are a workload
+scaled to zero, and the managers, whose count is in the brokers' settings.
+*/}}
+{{- define "aquifer.replicas" -}}
+{{- $wanted := (include "aquifer.values" . | fromJson).replicas -}}
+{{- $value := $wanted | default "unset" | toString -}}
+{{- $installed := include "aquifer.installed" . | fromJson -}}
+{{- $running := dig "spec" "replicas" 0 $installed | int -}}
+{{- $recorded := dig "metadata" "annotations" "aquifer/replicas" "" $installed -}}
+{{- $keeps := eq $recorded $value -}}
+{{- if not $wanted -}}
+{{- /* Removing the field would reset it to 1, so it stays out only if it never was there. */ -}}
+{{- $keeps = and $running (not $keeps) -}}
+{{- if $keeps }}{{ $value = "installed" }}{{ end -}}
+{{- else if not $recorded -}}
+{{- /* Charts before 0.4.0 recorded nothing. Helm owns the field until something else changes it. */ -}}
+{{- $keeps = true -}}
+{{- range dig "metadata" "managedFields" list $installed -}}
+{{- if and (lower .manager | hasPrefix "helm") (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") }}{{ $keeps = false }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if and $keeps $running (ne (last .) "manager") }}{{ $wanted = $running }}{{ end -}}
+{{ dict "count" $wanted "value" $value | toJson }}
 {{- end }}
 
 {{/*
@@ -23,9 +50,13 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{- end -}}
 {{- if and $isStepwise (not $tag) -}}
 {{- $program := include "aquifer.program" . -}}
-{{- $workload := include "aquifer.zoneOf" . | empty | ternary (last .) $program -}}
-{{- range include "aquifer.installed" (list $root $workload) | fromJson | dig "template" "spec" "containers" list -}}
-{{- if eq .name $program }}{{ $tag = regexFind `:[^/]+$` .image | trimPrefix ":" }}{{ end -}}
+{{- $workloads := list (include "aquifer.zoneOf" . | empty | ternary (last .) $program) -}}
+{{- /* A new kind of broker joins the others on their tag. */ -}}
+{{- if eq $program "broker" }}{{ $workloads = concat $workloads (list "stateless" "named" "broker") }}{{ end -}}
+{{- range $workloads -}}
+{{- range include "aquifer.installed" (list $root .) | fromJson | dig "spec" "template" "spec" "containers" list -}}
+{{- if and (eq .name $program) (not $tag) }}{{ $tag = regexFind `:[^/]+$` .image | trimPrefix ":" }}{{ end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{ $tag | default $root.Chart.AppVersion }}

@@ -20,15 +20,15 @@ aquifer/zone: {{ quote . }}
 {{- else }}
 app.kubernetes.io/component: {{ include "aquifer.program" . }}
 {{- end }}
-{{- if eq (last .) "stateless" }}
-aquifer/stateless: "true"
+{{- if include "aquifer.isStateless" . }}
+aquifer/stateless: {{ eq (last .) "named" | ternary "named" "true" | quote }}
 {{- end }}
 {{- end }}
 
 {{/* A label selector of the component's pods and no others. */}}
 {{- define "aquifer.ownPods" -}}
 matchLabels: {{- include "aquifer.selector" . | nindent 2 }}
-{{- if and (eq (last .) "broker") (include "aquifer.deployed" (list (first .) "stateless")) }}
+{{- if and (eq (last .) "broker") (or (include "aquifer.deployed" (list (first .) "stateless")) (include "aquifer.deployed" (list (first .) "named"))) }}
 matchExpressions: [{key: aquifer/stateless, operator: DoesNotExist}]
 {{- end }}
 {{- end }}
@@ -51,6 +51,11 @@ labels:
 
 {{- define "aquifer.address" -}}
 {{ include "aquifer.host" . }}:{{ include "aquifer.port" . }}
+{{- end }}
+
+{{/* The port that clients outside the cluster connect to. Takes $. */}}
+{{- define "aquifer.externalPort" -}}
+{{ .Values.externalClients.port | default 9094 }}
 {{- end }}
 
 {{/* The names of the Secrets in use. Both take $. */}}

@@ -48,6 +48,12 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The cluster autoscaler removes no node with an `emptyDir` unless told that it may. Takes (list OWN_ANNOTATIONS VOLUMES). */}}
+{{- define "aquifer.podAnnotations" -}}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" (last . | compact | join ",") -}}
+{{ merge dict (first . | default dict) $evictable | toYaml }}
+{{- end }}
+
 {{/* Liveness checks only the port: a restart does not help while the store or the database is down. */}}
 {{- define "aquifer.probes" -}}
 {{- $tls := (first .).Values.tls -}}

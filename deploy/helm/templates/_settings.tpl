@@ -176,9 +176,14 @@ TLS_KEY: /etc/aquifer/tls/tls.key
 
 {{- define "aquifer.brokerDefaults" -}}
 {{- $replicas := min 3 .Values.broker.replicas -}}
-listeners: CLIENT://:9092,REPLICATION://:9091
+{{- $external := .Values.externalClients | default dict -}}
+listeners: CLIENT://:9092,REPLICATION://:9091{{ if $external.domain }},EXTERNAL://:9094{{ end }}
 {{- if .Values.security.enabled }}
-listener.security.protocol.map: CLIENT:SASL_SSL,REPLICATION:SASL_SSL
+listener.security.protocol.map: CLIENT:SASL_SSL,REPLICATION:SASL_SSL{{ if $external.domain }},EXTERNAL:SASL_SSL{{ end }}
+{{- if $external.tlsSecret }}
+listener.name.external.ssl.keystore.location: /etc/aquifer/external/tls.crt
+listener.name.external.aquifer.ssl.key.location: /etc/aquifer/external/tls.key
+{{- end }}
 ssl.keystore.location: /etc/aquifer/tls/tls.crt
 aquifer.ssl.key.location: /etc/aquifer/tls/tls.key
 ssl.truststore.location: /etc/aquifer/tls/ca.crt
@@ -221,11 +226,11 @@ aquifer.{{ $key }}: {{ quote $value }}
 
 {{/*
 The brokers' properties as JSON: in `file` those that all pods share, and in `overrides` those that name a pod's variable.
-This and the following take (list $ COMPONENT), which is `broker` or `stateless`.
+This and the following take (list $ COMPONENT), which is `broker`, `stateless` or `named`.
 */}}
 {{- define "aquifer.brokerProperties" -}}
 {{- $properties := include "aquifer.brokerDefaults" (first .) | fromYaml -}}
-{{- if eq (last .) "stateless" -}}
+{{- if include "aquifer.isStateless" . -}}
 {{- $_ := set $properties "broker.stateless" true -}}
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- else -}}
@@ -251,14 +256,22 @@ This and the following take (list $ COMPONENT), which is `broker` or `stateless`
 {{/* Kubernetes expands $(POD_NAME) and the pod's other variables in arguments. */}}
 {{- define "aquifer.brokerArguments" -}}
 {{- $advertised := get (include "aquifer.values" . | fromJson).config "advertised.listeners" -}}
+{{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" (list (first .) "broker")) -}}
+{{- if and (not $advertised) (ne (last .) "stateless") -}}
+{{- $advertised = printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host -}}
+{{- with ((first .).Values.externalClients).domain -}}
+{{- $advertised = printf "%s,EXTERNAL://$(POD_NAME).%s:%s" $advertised . (include "aquifer.externalPort" (first $)) -}}
+{{- end -}}
+{{- end -}}
 - /etc/aquifer/config/server.properties
 {{- if eq (last .) "broker" }}
-{{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" .) }}
 - --override=node.id=$(POD_INDEX)
-- {{ $advertised | default (printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host) | print "--override=advertised.listeners=" | quote }}
+{{- end }}
+{{- with $advertised }}
+- {{ print "--override=advertised.listeners=" . | quote }}
+{{- end }}
+{{- if ne (last .) "stateless" }}
 - --override=aquifer.broker.log.service.advertised={{ $host }}:7400
-{{- else if $advertised }}
-- {{ print "--override=advertised.listeners=" $advertised | quote }}
 {{- end }}
 {{- range $key, $text := (include "aquifer.brokerProperties" . | fromJson).overrides }}
 - {{ printf "--override=%s=%s" $key $text | quote }}
@@ -266,7 +279,7 @@ This and the following take (list $ COMPONENT), which is `broker` or `stateless`
 {{- end }}
 
 {{/*
-Starts a stateless broker with its pod's addresses; the arguments override them. Kafka clients check the
+Starts a broker of the Deployment with its pod's addresses; the arguments override them. Kafka clients check the
 certificate against the advertised host, and the only name of a Deployment's pod that the certificate covers
 is the one that CoreDNS derives from its IP address. Takes $.
 */}}

@@ -11,6 +11,12 @@
 {{- end }}
 {{- end }}
 
+{{- range $section := list "broker" "manager" }}
+{{- if and $broker.enabled (not (get $.Values $section).replicas) }}
+{{- fail (printf "set %s.replicas, from which the brokers' settings are derived; storage, metadata and statelessBroker may leave theirs to an autoscaler" $section) }}
+{{- end }}
+{{- end }}
+
 {{- if or $broker.stateless $stateless.enabled }}
 {{- if not (include "aquifer.deployed" (list . "coordinator")) }}
 {{- fail "stateless brokers need broker.enabled=true and coordinator.enabled=true" }}
@@ -19,12 +25,28 @@
 {{- if and (not $broker.stateless) (hasKey ($broker.config | default dict) "advertised.listeners") (not (hasKey $own "advertised.listeners")) }}
 {{- fail "broker.config has advertised.listeners, so set them in statelessBroker.config too" }}
 {{- end }}
+{{- if include "aquifer.deployed" (list . "stateless") }}
 {{- if include "aquifer.brokerArguments" (list . "stateless") | contains "$(POD_INDEX)" }}
-{{- fail "stateless brokers have no $(POD_INDEX); use $(POD_IP), $(POD_NAME) or $(POD_ZONE) for that key in statelessBroker.config" }}
+{{- fail "the stateless brokers of the Deployment have no $(POD_INDEX); use $(POD_IP), $(POD_NAME) or $(POD_ZONE) for that key in statelessBroker.config" }}
+{{- end }}
+{{- else if not (include "aquifer.deployed" (list . "named")) }}
+{{- fail "statelessBroker.replicas=0 leaves no stateless broker; set statelessBroker.namedReplicas to their number" }}
 {{- end }}
 {{- end }}
 
 {{- $name := include "aquifer.name" (list . "broker") }}
 {{- if and $broker.stateless (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- fail (printf "broker.stateless=true would stop the brokers that hold classic and leader-based topics; set statelessBroker.enabled=true to run both kinds, or delete those topics and the StatefulSet %s first" $name) }}
+{{- end }}
+
+{{- if $broker.stateless }}
+{{- $ready := dict }}
+{{- range list "stateless" "named" }}
+{{- if include "aquifer.installed" (list $ .) | fromJson | dig "status" "readyReplicas" 0 }}
+{{- $_ := set $ready (include "aquifer.deployed" (list $ .) | empty | ternary "removed" "kept") (include "aquifer.name" (list $ .)) }}
+{{- end }}
+{{- end }}
+{{- if and $ready.removed (not $ready.kept) }}
+{{- fail (printf "this upgrade would remove %s, which has the only ready brokers; first upgrade with both statelessBroker.replicas and statelessBroker.namedReplicas above 0, and wait for the new pods" $ready.removed) }}
+{{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- range $name := list "broker" "stateless" }}
+{{- range $name := list "broker" "stateless" "named" }}
 {{- $component := list $ $name }}
 {{- if include "aquifer.deployed" $component }}
 ---

@@ -29,9 +29,7 @@ spec:
   template:
     metadata:
       labels: {{- merge (include "aquifer.selector" $console | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 8 }}
-      {{- with $own.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations: {{- include "aquifer.podAnnotations" (list $own.podAnnotations (list "tmp")) | nindent 8 }}
     spec:
       {{- include "aquifer.podOptions" $console | nindent 6 }}
       {{- with pick $own "affinity" "topologySpreadConstraints" }}{{ toYaml . | nindent 6 }}{{ end }}

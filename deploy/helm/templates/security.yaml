@@ -23,6 +23,8 @@
 {{- /* Upgrades keep generated values by reading the installed Secrets. */}}
 {{- if and $security.enabled (not .Values.tls.existingSecret) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.tlsSecret" .)).data }}
+{{- $external := .Values.externalClients | default dict }}
+{{- $externalName := and $external.domain (not $external.tlsSecret) (print "*." $external.domain) }}
 {{- if $data }}
 {{- /* Helm cannot parse a certificate. In DER, a DNS name is the byte 0x82, its length and its text. */}}
 {{- $der := regexReplaceAll `-----[A-Z ]+-----|\s` (get $data "tls.crt" | b64dec | splitList "-----END" | first) "" | b64dec }}
@@ -31,8 +33,11 @@
 {{- fail (printf "the generated certificate does not name %s; keep the previous %s, or supply a certificate with tls.existingSecret" $name $value) }}
 {{- end }}
 {{- end }}
+{{- if and $externalName (not (contains (printf "\x82%c%s" (len $externalName) $externalName) $der)) }}
+{{- fail (printf "the generated certificate does not name %s; supply one that does with externalClients.tlsSecret" $externalName) }}
+{{- end }}
 {{- else }}
-{{- $names := list .Values.tls.serverName "localhost" }}
+{{- $names := list .Values.tls.serverName "localhost" $externalName | compact }}
 {{- range $component := list "storage" "metadata" "manager" "coordinator" "broker" "bootstrap" }}
 {{- $name := include "aquifer.name" (list $ $component) }}
 {{- $qualified := printf "%s.%s" $name $.Release.Namespace }}

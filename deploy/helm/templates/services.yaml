@@ -1,4 +1,4 @@
-{{- range $name := include "aquifer.components" . | replace "stateless" "broker" | splitList " " | uniq }}
+{{- range $name := regexReplaceAll ` (stateless|named)\b` (include "aquifer.components" .) " broker" | splitList " " | uniq }}
 {{- $component := list $ $name }}
 ---
 apiVersion: v1

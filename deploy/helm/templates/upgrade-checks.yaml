@@ -3,7 +3,7 @@
 {{- $component := list $ $name }}
 {{- if include "aquifer.deployed" $component }}
 {{- $wanted := (get $.Values $name).persistence }}
-{{- range (include "aquifer.installed" $component | fromJson).volumeClaimTemplates }}
+{{- range include "aquifer.installed" $component | fromJson | dig "spec" "volumeClaimTemplates" list }}
 {{- $size := toString .spec.resources.requests.storage }}
 {{- $class := .spec.storageClassName | default "" }}
 {{- $orphan := printf "kubectl -n %s delete statefulset %s --cascade=orphan" $.Release.Namespace (include "aquifer.name" $component) }}

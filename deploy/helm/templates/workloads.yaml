@@ -7,7 +7,10 @@
 {{- $program := include "aquifer.program" $component }}
 {{- $stateful := eq (include "aquifer.kind" $component) "StatefulSet" }}
 {{- $broker := eq $program "broker" }}
-{{- $stateless := eq $name "stateless" }}
+{{- $stateless := include "aquifer.isStateless" $component }}
+{{- $replicas := include "aquifer.replicas" $component | fromJson }}
+{{- $external := ternary ($.Values.externalClients | default dict) dict $broker }}
+{{- $dnsWaitSeconds := eq $name "named" | ternary (int $.Values.broker.minReadySeconds) 0 }}
 {{- $readsNode := and $broker (include "aquifer.readsNodes" $) }}
 {{- $gcsSecret := and (eq $program "storage") ($.Values.gcs).existingSecret }}
 {{- /* Clients find these pods in DNS, and budgets do not wait for minReadySeconds. */}}
@@ -26,15 +29,19 @@
 apiVersion: apps/v1
 kind: {{ include "aquifer.kind" $component }}
 metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
+  annotations: {aquifer/replicas: {{ quote $replicas.value }}}
 spec:
-  replicas: {{ $own.replicas }}
+  {{- with $replicas.count }}
+  replicas: {{ . }}
+  {{- end }}
   minReadySeconds: {{ int $own.minReadySeconds }}
   selector:
     matchLabels: {{- include "aquifer.selector" $component | nindent 6 }}
   {{- if $stateful }}
-  serviceName: {{ include "aquifer.name" $component }}
+  serviceName: {{ include "aquifer.name" (list $ $program) }}
   # OrderedReady would create no pod behind one that cannot start, and after a metadata rebuild brokers wait for each other.
   podManagementPolicy: Parallel
+  {{- if not $stateless }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -44,6 +51,7 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ $own.persistence.size }}}
+  {{- end }}
   {{- else }}
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
@@ -54,7 +62,8 @@ spec:
       annotations:
         # Restarts the pods when the chart's Secret or ConfigMap changes.
         checksum/config: {{ get $inputs $program | toJson | sha256sum | quote }}
-        {{- with $own.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- $scratch := list "tmp" (and $stateless "data") (and $readsNode "zone") }}
+        {{- include "aquifer.podAnnotations" (list $own.podAnnotations $scratch) | nindent 8 }}
     spec:
       {{- include "aquifer.podOptions" $component | nindent 6 }}
       terminationGracePeriodSeconds: {{ add $own.terminationGracePeriodSeconds $lingerSeconds $isrWaitSeconds }}
@@ -80,8 +89,15 @@ spec:
           labelSelector: {{- include "aquifer.ownPods" $component | nindent 12 }}
         {{- end }}
         {{- end }}
-      {{- if $readsNode }}
-      initContainers: {{- include "aquifer.zoneContainer" $component | nindent 8 }}
+      {{- if or $readsNode $dnsWaitSeconds }}
+      initContainers:
+        {{- if $readsNode }}{{ include "aquifer.zoneContainer" $component | nindent 8 }}{{ end }}
+        {{- with $dnsWaitSeconds }}
+        # A stateless broker gets partitions as soon as it starts, while DNS caches still hold the last pod's address.
+        - name: dns-wait
+          {{- include "aquifer.container" $component | nindent 10 }}
+          command: [sleep, {{ quote . }}]
+        {{- end }}
       {{- end }}
       containers:
         - name: {{ $program }}
@@ -96,19 +112,22 @@ spec:
           {{- if $broker }}
             - {name: kafka, containerPort: 9092}
             - {name: replication, containerPort: 9091}
-          {{- if or $stateless $zones }}
+          {{- if $external.domain }}
+            - {name: external, containerPort: 9094}
+          {{- end }}
+          {{- if or (eq $name "stateless") $zones }}
           command:
             - bash
             - -c
             - |
               {{- if $zones }}{{ include "aquifer.zoneScript" $ | nindent 14 }}{{ end }}
-              {{- ternary (include "aquifer.statelessScript" $) `exec aquifer-broker "$@"` $stateless | nindent 14 }}
+              {{- ternary (include "aquifer.statelessScript" $) `exec aquifer-broker "$@"` (eq $name "stateless") | nindent 14 }}
             - aquifer-broker
           {{- end }}
           args: {{- $arguments | nindent 12 }}
           {{- end }}
           env:
-            {{- if eq $name "broker" }}
+            {{- if and $broker $stateful }}
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             {{- end }}
@@ -137,6 +156,9 @@ spec:
             {{- if $readsNode }}
             - {name: zone, mountPath: /etc/aquifer/zone, readOnly: true}
             {{- end }}
+            {{- if $external.tlsSecret }}
+            - {name: external, mountPath: /etc/aquifer/external, readOnly: true}
+            {{- end }}
             {{- if $gcsSecret }}
             - {name: gcs, mountPath: /etc/aquifer/gcs, readOnly: true}
             {{- end }}
@@ -154,6 +176,9 @@ spec:
         - {name: config, configMap: {name: {{ include "aquifer.name" $component }}}}
         {{- end }}
         {{- if $readsNode }}{{ include "aquifer.zoneVolumes" $ | nindent 8 }}{{ end }}
+        {{- with $external.tlsSecret }}
+        - {name: external, secret: {secretName: {{ quote . }}}}
+        {{- end }}
         {{- with $gcsSecret }}
         - {name: gcs, secret: {secretName: {{ quote . }}, items: [{key: credentials.json, path: credentials.json}]}}
         {{- end }}
