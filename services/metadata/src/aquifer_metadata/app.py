@@ -158,7 +158,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
         server.add(
             add_RemoteStoreServiceServicer_to_server,
-            RemoteStoreServicer(SqlRemoteStore(database, SystemClock())),
+            RemoteStoreServicer(
+                SqlRemoteStore(database, SystemClock()), SqlJournalInspection(database)
+            ),
         )
         server.add(
             add_TransactionServiceServicer_to_server,
@@ -255,7 +257,12 @@ def _cluster_stores(
 ) -> ClusterStores:
     cluster, defaults = settings.cluster, _topic_defaults(settings)
     return ClusterStores(
-        brokers=SqlBrokerStore(database, signal, lease_ms=cluster.broker_lease_ms),
+        brokers=SqlBrokerStore(
+            database,
+            signal,
+            lease_ms=cluster.broker_lease_ms,
+            stateless_lease_ms=cluster.stateless_lease_ms,
+        ),
         topics=SqlTopicStore(
             database, signal, defaults, clock=SystemClock(), trace_id=current_trace_id
         ),
@@ -323,7 +330,11 @@ def _wal_loops(
 
 
 def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedLoop:
-    guard = LeaseExpiryGuard(SystemClock(), lease_ms=settings.cluster.broker_lease_ms)
+    guard = LeaseExpiryGuard(
+        SystemClock(),
+        lease_ms=settings.cluster.broker_lease_ms,
+        shortest_ms=settings.cluster.stateless_lease_ms,
+    )
 
     async def round_() -> None:
         try:

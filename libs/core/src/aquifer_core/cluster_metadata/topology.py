@@ -18,6 +18,8 @@ REPLICATION_FEATURE: Final = "replication"
 LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
+WITHDRAWN_FEATURE: Final = "withdrawn"
+"""The broker lacks something that diskless topics need, and another has it. It comes and goes within a registration."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -59,6 +61,11 @@ class BrokerInfo:
     def is_stateless(self) -> bool:
         """Whether it runs with `broker.stateless=true`."""
         return STATELESS_FEATURE in self.features
+
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether it asks that other brokers serve the clients of diskless topics."""
+        return WITHDRAWN_FEATURE in self.features
 
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""

@@ -17,6 +17,7 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     ReplicaReport,
 )
+from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import ErrorReason, InvalidRequestError, NotLeaderError
@@ -27,9 +28,7 @@ _Topic = TypeVar("_Topic", bound=Hashable)
 
 def candidates(brokers: Iterable[BrokerInfo]) -> list[int]:
     """The brokers that can be homes."""
-    return sorted(
-        each.broker_id for each in brokers if each.alive and COORDINATED_FEATURE in each.features
-    )
+    return sorted(each.broker_id for each in serving(brokers, coordinated=True))
 
 
 def created(
@@ -45,7 +44,8 @@ def created(
         InvalidConfigurationError: A live broker cannot serve coordinated topics, or none is alive.
     """
     able = candidates(brokers)
-    if lacking := [each.broker_id for each in brokers if each.alive and each.broker_id not in able]:
+    live = (each for each in brokers if each.alive)
+    if lacking := [each.broker_id for each in live if COORDINATED_FEATURE not in each.features]:
         remedy = f"brokers {lacking} do not support it; upgrade them and set remote.log.storage.enable=true"
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
     if not able:

@@ -10,9 +10,11 @@ class LeaseExpiryGuard:
     checks or a clock change, expiry therefore waits for one lease duration.
     """
 
-    def __init__(self, clock: Clock, *, lease_ms: int) -> None:
+    def __init__(self, clock: Clock, *, lease_ms: int, shortest_ms: int | None = None) -> None:
+        """`shortest_ms` is needed if some brokers have a shorter lease."""
         self._clock = clock
         self._lease_s = lease_ms / 1000
+        self._gap_s = (shortest_ms or lease_ms) / 2000
         self._last_round_s: float | None = None
         self._ahead_s = 0.0
         self._fair_from_s = 0.0
@@ -31,4 +33,4 @@ class LeaseExpiryGuard:
         self._last_round_s = None
 
     def _is_gap(self, since_last_s: float, ahead_s: float) -> bool:
-        return max(since_last_s, abs(ahead_s - self._ahead_s)) > self._lease_s / 2
+        return max(since_last_s, abs(ahead_s - self._ahead_s)) > self._gap_s

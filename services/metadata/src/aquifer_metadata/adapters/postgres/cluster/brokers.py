@@ -13,7 +13,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from sqlalchemy import ColumnElement, Row, delete, exists, func, or_, select, text, update
+from sqlalchemy import ColumnElement, Row, case, delete, exists, func, or_, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -26,6 +26,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     broker_from_row,
     broker_values,
     load_broker_defaults,
+    load_brokers,
     load_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -44,6 +45,7 @@ from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 _CONTROLLER_LOCK = 4_919_405_002
 """Key of the advisory lock that lets one replica expire leases at a time."""
 
+_IS_STATELESS = broker.c.features.contains([STATELESS_FEATURE])
 _REMEMBERED_INCARNATIONS = 32
 _OTHERS_LEASES = timedelta(minutes=10)
 """Allowance for replicas with a longer lease setting, during a configuration change."""
@@ -52,10 +54,18 @@ _OTHERS_LEASES = timedelta(minutes=10)
 class SqlBrokerStore:
     """Implements `BrokerStore`. Leases use only PostgreSQL's clock."""
 
-    def __init__(self, database: Database, signal: ChangeSignal, *, lease_ms: int) -> None:
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        *,
+        lease_ms: int,
+        stateless_lease_ms: int | None = None,
+    ) -> None:
         self._database = database
         self._signal = signal
         self._lease_ms = lease_ms
+        self._stateless_lease_ms = stateless_lease_ms or lease_ms
         self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
 
     async def allocate_id(self) -> int:
@@ -109,22 +119,24 @@ class SqlBrokerStore:
         return registration
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
+        lease_end = case((_IS_STATELESS, self._lease_end(True)), else_=self._lease_end(False))
 
         async def work(connection: AsyncConnection) -> RenewedLease:
-            renewed = await connection.scalar(
+            is_stateless = await connection.scalar(
                 update(broker)
                 .where(
                     broker.c.broker_id == broker_id,
                     broker.c.broker_epoch == broker_epoch,
                     broker.c.alive,
                 )
-                .values(lease_expires_at=self._lease_end())
-                .returning(broker.c.broker_id)
+                .values(lease_expires_at=lease_end)
+                .returning(_IS_STATELESS)
             )
-            if renewed is None:
+            if is_stateless is None:
                 _refuse_heartbeat(await self._find(connection, broker_id), broker_id, broker_epoch)
             return RenewedLease(
-                lease_ms=self._lease_ms, version=await cluster_log.current_version(connection)
+                lease_ms=self._length_ms(bool(is_stateless)),
+                version=await cluster_log.current_version(connection),
             )
 
         return await self._database.read(work)
@@ -216,28 +228,40 @@ class SqlBrokerStore:
         ).where(broker.c.broker_id == broker_id)
         return (await connection.execute(query.with_for_update() if lock else query)).one_or_none()
 
-    def _lease_end(self) -> Any:
-        return func.clock_timestamp() + timedelta(milliseconds=self._lease_ms)
+    def _length_ms(self, is_stateless: bool) -> int:
+        return self._stateless_lease_ms if is_stateless else self._lease_ms
+
+    def _lease_end(self, is_stateless: bool) -> Any:
+        return func.clock_timestamp() + timedelta(milliseconds=self._length_ms(is_stateless))
 
     async def _registered_again(
         self, changes: cluster_log.ClusterTransaction, found: Row[Any], announced: BrokerInfo
     ) -> Lease:
         """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
+        brokers = await load_brokers(changes.connection)
+        lease_end = self._lease_end(announced.is_stateless)
         await changes.connection.execute(
             update(broker)
             .where(broker.c.broker_id == announced.broker_id)
-            .values(**broker_values(announced), lease_expires_at=self._lease_end())
+            .values(**broker_values(announced), lease_expires_at=lease_end)
         )
         if broker_values(broker_from_row(found)) != broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
-            await move_homes(changes)
+            await apply_transition(
+                changes,
+                topic_partition.c.replicas.contains([announced.broker_id]),
+                lambda partition, **_: partition,
+                brokers_before=brokers,
+            )
+            await move_homes(changes, brokers_before=brokers)
         await changes.finish()
-        return self._registration(changes, found.broker_epoch)
+        return self._registration(changes, announced, found.broker_epoch)
 
     async def _registered(
         self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, announced: BrokerInfo
     ) -> Lease:
         broker_epoch = changes.version + 1
+        brokers = await load_brokers(changes.connection)
         before = None if found is None else await load_broker_defaults(changes.connection)
         replaced = [] if found is None else [*found.replaced_incarnations, found.incarnation]
         values = {
@@ -246,7 +270,7 @@ class SqlBrokerStore:
             "topic_defaults": announced.topic_defaults,
             "broker_epoch": broker_epoch,
             "alive": True,
-            "lease_expires_at": self._lease_end(),
+            "lease_expires_at": self._lease_end(announced.is_stateless),
         }
         await changes.connection.execute(
             insert(broker)
@@ -262,16 +286,18 @@ class SqlBrokerStore:
             changes,
             topic_partition.c.replicas.contains([announced.broker_id]),
             partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
+            brokers_before=brokers,
         )
-        await move_homes(changes, registered=announced.broker_id)
+        await move_homes(changes, registered=announced.broker_id, brokers_before=brokers)
         await brokers_changed(changes, orderly=True, before=before)
         await changes.finish()
-        return self._registration(changes, broker_epoch)
+        return self._registration(changes, announced, broker_epoch)
 
-    def _registration(self, changes: cluster_log.ClusterTransaction, broker_epoch: int) -> Lease:
-        return Lease(
-            cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=self._lease_ms
-        )
+    def _registration(
+        self, changes: cluster_log.ClusterTransaction, announced: BrokerInfo, broker_epoch: int
+    ) -> Lease:
+        lease_ms = self._length_ms(announced.is_stateless)
+        return Lease(cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=lease_ms)
 
 
 async def _end_leases(
@@ -279,6 +305,7 @@ async def _end_leases(
 ) -> None:
     if not gone:
         return
+    brokers = await load_brokers(changes.connection)
     await changes.connection.execute(
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
     )
@@ -287,9 +314,10 @@ async def _end_leases(
         changes,
         topic_partition.c.replicas.overlap(list(gone)),
         partial(leadership.fenced, broker_ids=gone),
+        brokers_before=brokers,
     )
-    await move_homes(changes)
-    await _delete(changes, ~broker.c.alive & broker.c.features.contains([STATELESS_FEATURE]))
+    await move_homes(changes, brokers_before=brokers)
+    await _delete(changes, ~broker.c.alive & _IS_STATELESS)
     await brokers_changed(changes, orderly=orderly)
 
 

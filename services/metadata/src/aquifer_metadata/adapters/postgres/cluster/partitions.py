@@ -46,6 +46,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
 from aquifer_metadata.domain import homes, leadership, placement
+from aquifer_metadata.domain.routing import Routing
 
 _Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
@@ -61,33 +62,51 @@ class Transition(Protocol):
 
 
 async def apply_transition(
-    changes: ClusterTransaction, condition: ColumnElement[bool], transition: Transition
+    changes: ClusterTransaction,
+    condition: ColumnElement[bool],
+    transition: Transition,
+    *,
+    brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Applies a rule to every partition that meets a condition, unless it is coordinated."""
+    """Applies a rule to every partition that meets a condition, unless it is coordinated.
+
+    `brokers_before` is needed if the transaction has changed a broker.
+    """
     live = await live_broker_epochs(changes.connection)
+    found = await load_partitions(changes.connection, condition)
+    found = [each for each in found if not each.coordinated]
+    routed = await _routing_of(changes, found, brokers_before)
     changed = {
         each.key: after
-        for each in await load_partitions(changes.connection, condition)
-        if not each.coordinated
-        and (after := transition(each.state, live=live, unclean=each.unclean)) != each.state
+        for each in found
+        if (after := routed(each, transition(each.state, live=live, unclean=each.unclean)))
+        != each.state
     }
     await _store(changes, changed)
 
 
-async def move_homes(changes: ClusterTransaction, *, registered: int | None = None) -> None:
-    """Gives the coordinated partitions their homes among the brokers that are alive now."""
-    before: defaultdict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
+async def move_homes(
+    changes: ClusterTransaction,
+    *,
+    registered: int | None = None,
+    brokers_before: Sequence[BrokerInfo] | None = None,
+) -> None:
+    """Gives the coordinated partitions their homes among the brokers that can serve now."""
+    stored: defaultdict[uuid.UUID, list[StoredPartition]] = defaultdict(list)
     for each in await load_partitions(changes.connection, IS_COORDINATED):
         if each.coordinated:
-            before[each.key[0]].append(each.state)
-    if not before:
+            stored[each.key[0]].append(each)
+    if not stored:
         return
-    able = homes.candidates(await load_brokers(changes.connection))
+    brokers = await load_brokers(changes.connection)
+    routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
+    before = {key: [each.state for each in partitions] for key, partitions in stored.items()}
+    moved = homes.rehomed(before, homes.candidates(brokers), registered=registered)
     changed = {
-        (topic_id, new.partition): new
-        for topic_id, partitions in homes.rehomed(before, able, registered=registered).items()
-        for old, new in zip(before[topic_id], partitions, strict=True)
-        if new is not old
+        old.key: after
+        for topic_id, partitions in moved.items()
+        for old, new in zip(stored[topic_id], partitions, strict=True)
+        if (after := routing.coordinated(old.topic, old.state, new)) is not old.state
     }
     await _store(changes, changed)
 
@@ -247,14 +266,16 @@ async def _apply_each(
     rule: Callable[[_Request, StoredPartition], PartitionInfo],
 ) -> list[PartitionResult]:
     changed: dict[PartitionKey, PartitionInfo] = {}
-    results = []
+    results, requests = [], list(requests)
+    routed = await _routing_of(changes, [stored for _, stored in requests if stored])
     for request, stored in requests:
         if stored is None:
             results.append(PartitionResult(partition=None, error=_not_found(request)))
             continue
         before = changed.get(stored.key, stored.state)
+        current = stored._replace(state=before)
         try:
-            after = rule(request, stored._replace(state=before))
+            after = routed(current, rule(request, current))
         except AquiferError as error:
             results.append(PartitionResult(partition=before, error=error))
             continue
@@ -263,6 +284,20 @@ async def _apply_each(
         results.append(PartitionResult(partition=after, changed=after != before))
     await _store(changes, changed)
     return results
+
+
+async def _routing_of(
+    changes: ClusterTransaction,
+    partitions: Iterable[StoredPartition],
+    brokers_before: Sequence[BrokerInfo] | None = None,
+) -> Callable[[StoredPartition, PartitionInfo], PartitionInfo]:
+    """A function that completes the next state of those that are leader-based."""
+    is_needed = any(each.leader_based for each in partitions)
+    brokers = await load_brokers(changes.connection) if is_needed else ()
+    routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
+    return lambda stored, after: (
+        routing.leader_based(stored.state, after) if stored.leader_based else after
+    )
 
 
 async def _store(

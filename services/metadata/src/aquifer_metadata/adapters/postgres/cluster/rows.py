@@ -22,6 +22,7 @@ from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     DISKLESS_USED,
+    diskless_mode,
     is_coordinated,
     may_have_placeholders,
 )
@@ -73,6 +74,7 @@ class StoredPartition(NamedTuple):
     unclean: bool
     diskless: bool
     coordinated: bool = False
+    leader_based: bool = False
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
@@ -272,6 +274,7 @@ async def load_partitions(
             and not may_have_placeholders(topics[row.topic_id]),
             may_have_placeholders(topics[row.topic_id]),
             is_coordinated(topics[row.topic_id]),
+            diskless_mode(topics[row.topic_id]) == "leader",
         )
         for row in rows
         if row.topic_id in topics

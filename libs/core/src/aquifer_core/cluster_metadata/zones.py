@@ -1,0 +1,53 @@
+"""Which broker serves a diskless partition to the clients of a zone.
+
+Brokers present the choice as the leader. The metadata service makes the same choice, and raises the
+leader epoch when it changes.
+"""
+
+from collections.abc import Collection, Iterable
+from hashlib import blake2b
+
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
+from aquifer_core.journal.logs import COORDINATED_FEATURE
+
+
+def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:
+    """The live brokers that can serve a kind of topic. Those that have withdrawn count only if all have."""
+    live = [
+        each
+        for each in brokers
+        if each.alive and (not coordinated or COORDINATED_FEATURE in each.features)
+    ]
+    return [each for each in live if not each.is_withdrawn] or live
+
+
+def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int, ...]]:
+    """The ids of those that have a rack and the listener."""
+    zones: dict[str, list[int]] = {}
+    for each in brokers:
+        if each.rack and each.endpoint(listener):
+            zones.setdefault(each.rack, []).append(each.broker_id)
+    return {zone: tuple(sorted(ids)) for zone, ids in zones.items()}
+
+
+def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) -> int:
+    """The broker of a zone that serves a coordinated partition; the home if it is among them, or there are none.
+
+    Rendezvous hashing spreads the partitions, and gives each one copy per zone.
+    """
+    if not brokers or partition.leader in brokers:
+        return partition.leader
+    name = f"{topic}/{partition.partition}".encode()
+    return max(brokers, key=lambda each: blake2b(b"%d/%s" % (each, name), digest_size=8).digest())
+
+
+def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
+    """The broker of a zone that serves a leader-based partition: an in-sync replica, else the real leader.
+
+    Rendezvous hashing keeps the choice stable. Diskless partitions of one leader have the same
+    followers, so they go to one broker per zone, whose files then need few commit requests.
+    """
+    candidates = [each for each in partition.isr if each in brokers]
+    if not candidates or partition.leader in candidates:
+        return partition.leader
+    return max(candidates, key=lambda each: blake2b(b"%d/%d" % (partition.leader, each)).digest())

@@ -1,0 +1,69 @@
+"""Keeps Kafka's promise for diskless partitions: whenever a client should use another broker, the leader epoch rises.
+
+Some clients ignore a new leader that has the old epoch, or keep their read replica.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
+from aquifer_core.cluster_metadata.zones import by_zone, serving, zone_broker, zone_leader
+
+from aquifer_metadata.domain import leadership
+
+_Zone = tuple[tuple[int, ...], tuple[int, ...]]
+"""The brokers that the clients of one zone and listener could use, and can now."""
+
+
+class Routing:
+    """Completes the transitions of one transaction, given the brokers before and after it."""
+
+    def __init__(self, before: Collection[BrokerInfo], after: Collection[BrokerInfo]) -> None:
+        self._serving = {each.broker_id for each in serving(after, coordinated=False)}
+        self._withdrawn = {each.broker_id for each in after if each.is_withdrawn} - self._serving
+        self._zones = _zones(before, after, coordinated=False)
+        self._changed_zones = [
+            (old, new) for old, new in _zones(before, after, coordinated=True) if old != new
+        ]
+
+    def coordinated(self, topic: str, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
+        """The next state of a coordinated partition."""
+        if _lacks_signal(before, after) and any(
+            zone_broker(topic, before, old) != zone_broker(topic, after, new)
+            for old, new in self._changed_zones
+        ):
+            return _in_next_epoch(after)
+        return after
+
+    def leader_based(self, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
+        """The next state of a leader-based one. A leader that has withdrawn gives way to an in-sync replica."""
+        if after.leader in self._withdrawn and self._serving.intersection(after.isr):
+            return leadership.elected(after, self._serving, unclean=False)
+        if _lacks_signal(before, after) and any(
+            zone_leader(before, old) != zone_leader(after, new) for old, new in self._zones
+        ):
+            return _in_next_epoch(after)
+        return after
+
+
+def _zones(
+    before: Collection[BrokerInfo], after: Collection[BrokerInfo], *, coordinated: bool
+) -> set[_Zone]:
+    before, after = (serving(each, coordinated=coordinated) for each in (before, after))
+    zones: set[_Zone] = set()
+    for listener in {each.listener for broker in (*before, *after) for each in broker.endpoints}:
+        old, new = by_zone(before, listener), by_zone(after, listener)
+        zones.update((old.get(each, ()), new.get(each, ())) for each in old.keys() | new.keys())
+    return zones
+
+
+def _lacks_signal(before: PartitionInfo, after: PartitionInfo) -> bool:
+    return after.leader != NO_LEADER and after.leader_epoch == before.leader_epoch
+
+
+def _in_next_epoch(partition: PartitionInfo) -> PartitionInfo:
+    return replace(
+        partition,
+        leader_epoch=partition.leader_epoch + 1,
+        partition_epoch=partition.partition_epoch + 1,
+    )

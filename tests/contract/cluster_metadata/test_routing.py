@@ -1,0 +1,82 @@
+"""Brokers that withdraw, and the leader epochs of partitions whose zones change."""
+
+from dataclasses import replace
+
+from aquifer_core.cluster_metadata.topology import WITHDRAWN_FEATURE, Endpoint
+from fixtures.broker.cluster_steps import (
+    COORDINATED,
+    HOME_FEATURES,
+    create,
+    isr_change,
+    new_process,
+    stop,
+    stored_partition,
+    stored_topic,
+)
+
+LEADER_BASED = {"diskless.enable": "true"}
+
+
+async def join(metadata, broker_id, rack=""):
+    endpoints = (Endpoint(listener="CLIENT", host="h", port=broker_id),)
+    broker = new_process(broker_id, features=HOME_FEATURES, rack=rack, endpoints=endpoints)
+    await metadata.register_broker(broker)
+    return broker
+
+
+async def withdraw(metadata, broker):
+    await metadata.register_broker(replace(broker, features=(*HOME_FEATURES, WITHDRAWN_FEATURE)))
+
+
+async def state(metadata, name="t"):
+    partition = await stored_partition(metadata, name)
+    return partition.leader, partition.leader_epoch
+
+
+async def test_a_withdrawn_broker_is_no_home_unless_all_have_withdrawn(metadata):
+    one, two = await join(metadata, 1), await join(metadata, 2)
+    await create(metadata, (1,), (1,), configs=COORDINATED)
+
+    async def homes(name="t"):
+        return sorted(each.leader for each in (await stored_topic(metadata, name)).partitions)
+
+    await withdraw(metadata, one)
+    await create(metadata, (1,), (1,), name="new", configs=COORDINATED)
+    assert await homes() == await homes("new") == [2, 2]
+    await withdraw(metadata, two)
+    assert await homes() == [1, 2]
+    await metadata.register_broker(one)
+    assert await homes() == [1, 1]
+
+
+async def test_the_epoch_rises_when_another_zone_gets_another_broker(metadata):
+    await join(metadata, 1, "a")
+    await create(metadata, (1,), configs=COORDINATED)
+
+    await join(metadata, 2, "a")
+    await join(metadata, 3)
+    assert await state(metadata) == (1, 0)
+    other = await join(metadata, 4, "b")
+    assert await state(metadata) == (1, 1)
+    await withdraw(metadata, other)
+    assert await state(metadata) == (1, 2)
+    await metadata.register_broker(other)
+    await stop(metadata, 2, 3, 4)
+    assert await state(metadata) == (1, 4)
+
+
+async def test_only_a_leader_based_partition_follows_its_stand_ins_and_leaves_a_withdrawn_leader(
+    metadata,
+):
+    leader, *_ = [await join(metadata, number, rack) for number, rack in enumerate("abc", 1)]
+    topic = await create(metadata, (1, 2, 3), configs=LEADER_BASED)
+    await create(metadata, (1, 2, 3), name="classic")
+
+    await metadata.change_isrs([isr_change(topic, (1, 2))])
+    assert await state(metadata) == (1, 1)
+    await metadata.change_isrs([isr_change(await stored_topic(metadata), (1, 2, 3))])
+    await stop(metadata, 3)
+    assert await state(metadata) == (1, 3)
+    await withdraw(metadata, leader)
+    assert await state(metadata) == (2, 4)
+    assert await state(metadata, "classic") == (1, 0)
