@@ -9,13 +9,16 @@ import uuid
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
+from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.coordinated import copies
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_core.errors import NotLeaderError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.journal.entries import Marker
 from aquifer_core.journal.following import Update
@@ -512,22 +515,66 @@ async def test_min_bytes_and_quotas_count_records_not_placeholders(topic):
 async def test_metadata_spreads_a_zones_clients_over_its_brokers(topic):
     at, _ = await topic.create(partitions=40)
     homes = [each.leader for each in topic.info.partitions]
-    leaders = {}
+    leaders, replicas = {}, {}
     for client_id in ("app", "diskless_az=nowhere", "diskless_az=a", "diskless_az=b"):
         at.wire.client_id = client_id
         partitions = await described(at)
-        assert all(each.replica_nodes == each.isr_nodes == (each.leader_id,) for each in partitions)
+        assert all(each.replica_nodes == each.isr_nodes for each in partitions)
         leaders[client_id] = [each.leader_id for each in partitions]
+        replicas[client_id] = [set(each.replica_nodes) for each in partitions]
     assert leaders["app"] == leaders["diskless_az=nowhere"] == homes
     assert set(leaders["diskless_az=a"]) == {1}
     pairs = set(zip(homes, leaders["diskless_az=b"], strict=True))
     assert pairs == {(1, 2), (1, 3), (2, 2), (3, 3)}
+    assert replicas["diskless_az=b"] == [{each} for each in leaders["diskless_az=b"]]
+    assert replicas["app"] == [{1, each} for each in leaders["diskless_az=b"]]
 
-    at.wire.client_id = "app"
-    java = {"client_software_name": "apache-kafka-java", "client_software_version": "4.1.0"}
-    await at.wire.ask(ApiKey.API_VERSIONS, 3, java)
-    replicas = [set(each.replica_nodes) for each in await described(at)]
-    assert replicas == [{1, each} for each in leaders["diskless_az=b"]]
+
+async def test_admin_tools_see_a_healthy_topic_with_the_size_of_its_records(topic):
+    home, guest = await topic.create(min_insync_replicas="2")
+    await write(home, value=bytes(30_000))
+    assert await offset(home, LATEST) == await offset(guest, LATEST) == 1
+
+    async def sizes(at):
+        request = {"topics": [{"topic": topic.name, "partitions": [0]}]}
+        dirs = (await at.wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 4, request)).results
+        return [each.partitions[0].partition_size for found in dirs for each in found.topics]
+
+    assert await sizes(home) == [len(client_batch(value=bytes(30_000)))]
+    assert await sizes(guest) == []
+
+    async def shown():
+        resource = {"resource_type": 2, "resource_name": topic.name}
+        resource["configuration_keys"] = ["min.insync.replicas"]
+        response = await home.wire.ask(ApiKey.DESCRIBE_CONFIGS, 4, {"resources": [resource]})
+        request = {"topics": [{"name": topic.name}]}
+        [found] = (await home.wire.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, request)).topics
+        return int(response.results[0].configs[0].value), len(found.partitions[0].isr_nodes)
+
+    async def is_capped():
+        return await shown() == (3, 3)
+
+    assert await shown() == (2, 2)
+    await topic.alter(min_insync_replicas="5")
+    await eventually(is_capped)
+
+
+async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
+    cluster, topic, monkeypatch
+):
+    home, guest = await topic.create()
+    await write(home)
+    assert await offset(guest, LATEST) == 1
+    copy, errors = topic.copy(topic.guest), []
+    monkeypatch.setattr(telemetry, "READ_ERRORS", SimpleNamespace(add=lambda *a: errors.append(a)))
+    source, [segment] = copy.log.diskless.source, copy.log.diskless.segments
+    cluster.nodes[topic.guest].services.partitions.discard_copy(copy, reopen=False)
+    await eventually(lambda: not copy.log.is_online)
+
+    for keep in (False, True):
+        with pytest.raises(NotLeaderError):
+            await source.read(segment, range(1), keep=keep)
+    assert not errors
 
 
 @pytest.mark.parametrize("setting", ["client_id", "client_rack"])

@@ -39,7 +39,6 @@ async def cluster(coordinated_cluster, monkeypatch):
     advance = Sequencer.advance
     monkeypatch.setattr(Sequencer, "advance", lambda self, epoch, _: advance(self, epoch, -1))
     monkeypatch.setattr(committer, "_PATIENCE_S", 600)
-    monkeypatch.setattr(committer, "_PATIENCE_IN_DOUBT_S", 600)
     monkeypatch.setattr(committer, "_GAP_WAIT_S", 0.1)
     cluster = coordinated_cluster
     cluster.probes = {key: Probe(node.port("PLAINTEXT"), "") for key, node in cluster.nodes.items()}
@@ -133,7 +132,7 @@ async def test_a_producer_keeps_its_order_and_epoch_across_brokers(cluster, monk
     assert await outcome(two, batch(b"c", 0, epoch=1)) == 2
     assert await outcome(one, batch(b"fenced", 2)) is ErrorCode.invalid_producer_epoch
     # An expired producer continues at any sequence, once it is clear that nothing comes before.
-    assert await outcome(one, batch(b"d", 9, producer_id=8)) is ErrorCode.kafka_storage_error
+    assert await outcome(one, batch(b"d", 9, producer_id=8)) is ErrorCode.not_leader_or_follower
     assert await outcome(one, batch(b"d", 9, producer_id=8)) == 3
 
     assert await committed(cluster) == [b"a", b"b", b"c", b"d"]
@@ -297,13 +296,17 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
         return results
 
     monkeypatch.setattr(CoordinatorClient, "commit", lose_response)
-    monkeypatch.setattr(committer, "_PATIENCE_S", 0.1)
     in_doubt = asyncio.create_task(probe.produce(None, "t", batch(b"once")))
-    await stopped.wait()
+    await eventually(lambda: cluster.nodes[1].services.coordinated_wal._committer.is_failing)
+    held = asyncio.create_task(probe.produce(None, "t", batch(b"held", 0, producer_id=8)))
+    await eventually(
+        lambda: len(cluster.nodes[1].services.coordinated_wal._committer._pending) == 2
+    )
+    monkeypatch.setattr(committer, "_PATIENCE_S", 0)
     assert (await probe.produce(None, "t", batch(b"no", 0))).error_code.retriable
     files = set(cluster.wal_files())
     refused = await probe.produce(None, "t", batch(b"no"))
-    assert refused.error_code is ErrorCode.kafka_storage_error
+    assert refused.error_code is ErrorCode.not_leader_or_follower
     assert set(cluster.wal_files()) <= files
     assert not (await probe.produce(None, "led", batch())).error_code
 
@@ -311,8 +314,8 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
     await cluster.start_coordinator()
 
     assert (await in_doubt).base_offset == 0
-    assert (await probe.produce(None, "t", batch(b"next"))).base_offset == 1
-    assert await committed(cluster) == [b"once", b"next"]
+    assert (await held).base_offset == 1
+    assert await committed(cluster) == [b"once", b"held"]
 
 
 @pytest.mark.timeout(300)

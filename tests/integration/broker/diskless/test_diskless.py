@@ -223,7 +223,7 @@ async def test_failed_upload_is_retriable_and_closes_a_connection_without_acks(
     """DL-11, DL-54."""
     monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", 0.01)
     topic = await cluster.create(1, diskless_enable="true")
-    assert await produce(topic, client_batch()) == (ErrorCode.kafka_storage_error, -1)
+    assert await produce(topic, client_batch()) == (ErrorCode.not_leader_or_follower, -1)
     await send_produce(topic, client_batch(), acks=0)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await produce(topic, client_batch())

@@ -39,6 +39,7 @@ from aquifer_admin.health.replicas import (
     is_under_replicated,
     move_findings,
     replica_findings,
+    withdrawal_findings,
     unhealthy_partitions,
 )
 from aquifer_admin.health.tiering import (
@@ -175,6 +176,7 @@ async def _observe(
         )
     health.findings += chain(
         broker_findings(brokers),
+        withdrawal_findings(snapshot),
         clocks,
         tiering,
         health.journal.findings,

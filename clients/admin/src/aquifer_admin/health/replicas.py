@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
+from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE, WITHDRAWN_FEATURE
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import Finding, FindingCode
 
@@ -93,6 +93,18 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
             )
             yield FindingCode.PARTITION_OFFLINE.found(
                 f"{leaderless} partitions without leader", cause, remedy, named
+            )
+
+
+def withdrawal_findings(snapshot: pb.ClusterSnapshot) -> Iterator[Finding]:
+    """One for each running broker that has left its diskless partitions to others."""
+    for each in snapshot.brokers:
+        if each.alive and WITHDRAWN_FEATURE in each.features:
+            name = f"broker {each.broker_id}"
+            yield FindingCode.BROKER_WITHDRAWN.found(
+                name,
+                f"{name} cannot serve diskless topics, and has left them to other brokers",
+                "remove the cause that `broker_withdrawn` in its log names; it returns by itself",
             )
 
 

@@ -8,6 +8,7 @@ from aquifer_broker.app import parts
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.withdrawal import Withdrawal
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.lag.metrics import reporting_lag
@@ -32,6 +33,7 @@ class Components:
     services: BrokerServices
     peer_requests: PeerDispatcher
     departure: Departure
+    withdrawal: Withdrawal | None
     metadata_topic: "MetadataTopicKeeper | None"
     broker_log_address: str
 
@@ -52,7 +54,7 @@ async def start_components(
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)
-    remote = diskless = None
+    remote = diskless = withdrawal = None
     if plugins is not None:
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
@@ -80,7 +82,9 @@ async def start_components(
     await enter(peers)
     await enter(replication)
     if remote is not None:
-        diskless = await remote.start_diskless(starting, base, transactions, peers, peer_requests)
+        diskless, withdrawal = await remote.start_diskless(
+            starting, base, transactions, peers, peer_requests
+        )
     if diskless is not None:
         dynamic.follow(lambda now: diskless.windows.reconfigure(now.read(DisklessSettings)))
     for loop in parts.group_loops(base, coordinators):
@@ -116,6 +120,7 @@ async def start_components(
         services=services,
         peer_requests=peer_requests,
         departure=departure,
+        withdrawal=withdrawal,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=remote.tiering.broker_log_address if remote else "",
     )

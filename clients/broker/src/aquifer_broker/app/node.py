@@ -33,11 +33,13 @@ from aquifer_rpc.clock_check import ClockCheck
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
 from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.app.farewell import send_clients_away
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.predecessor import end_predecessors
 from aquifer_broker.cluster.recovery import DATABASE_REPLACED, report_local_logs
 from aquifer_broker.cluster.rejoining import Rejoining
 from aquifer_broker.cluster.view import ClusterView
@@ -52,6 +54,7 @@ from aquifer_broker.log.dirs.scratch import scratch_dirs
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
@@ -72,7 +75,7 @@ class BrokerNode:
     `config` its id and log dirs.
 
     Shutdown order: wait until the ISRs can spare it (unless `hurry` is set), unregister (which moves
-    leadership), drain connections, close logs, close the metadata link.
+    leadership), send clients away, drain connections, close logs, close the metadata link.
     """
 
     def __init__(
@@ -188,6 +191,15 @@ class BrokerNode:
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
         broker = await self._describe(components)
+        await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
+        starting.push_async_callback(
+            send_clients_away,
+            self.view,
+            [each for name, each in self.servers.items() if name != INTER_BROKER_ENDPOINT],
+            self.hurry,
+            node_id=self.config.node_id,
+            is_stateless=self.config.is_stateless,
+        )
         starting.push_async_callback(self._await_handover)
         lease = await enter(
             BrokerLease(
@@ -197,6 +209,9 @@ class BrokerNode:
         await claim.release()
         for loop in (*parts.election_loops(base), services.producer_ids.loop):
             await enter(loop)
+        if components.withdrawal is not None:
+            components.withdrawal.announce = lease.set_withdrawn
+            await enter(components.withdrawal.loop)
         await self._await_registration(lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)

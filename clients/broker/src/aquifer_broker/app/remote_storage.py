@@ -10,6 +10,8 @@ from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, find_metadata_topic
 from aquifer_core.cluster_metadata.wal import WalStore
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
 from aquifer_rpc.channel import Channel, connect
 
@@ -21,11 +23,14 @@ from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.components import CoordinatedPorts, DisklessComponents
 from aquifer_broker.diskless.messages import Commit
 from aquifer_broker.diskless.settings import DisklessSettings
-from aquifer_broker.diskless.store import connect_store
+from aquifer_broker.diskless.storage_probe import probe_storage
+from aquifer_broker.diskless.store import PatientStore, connect_store
+from aquifer_broker.diskless.withdrawal import Need, Withdrawal
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
@@ -51,11 +56,12 @@ class RemoteStorage:
         transactions: Transactions,
         peers: PeerClient,
         peer_requests: PeerDispatcher,
-    ) -> DisklessComponents | None:
-        """Enables diskless topics if the broker can reach the storage service; `running` stops them."""
+    ) -> tuple[DisklessComponents, Withdrawal] | tuple[None, None]:
+        """Enables diskless topics if the broker has the storage service; `running` stops them."""
         if self.wal_store is None:
-            return None
-        coordinated = await self._connect_coordinator(running, base)
+            return None, None
+        client, coordinated_store = await _connect_coordinator(running, base)
+        store = PatientStore(self.wal_store)
         diskless = DisklessComponents(
             base.config.read(DisklessSettings),
             node_id=base.config.node_id,
@@ -65,10 +71,12 @@ class RemoteStorage:
             clock=base.clock,
             peer=peers.peer,
             append=partial(_append_placeholder, transactions.appender),
-            store=self.wal_store,
+            store=store,
             metadata=self.tiering.metadata,
             register=self.tiering.manager.register_wal_file,
-            coordinated=coordinated,
+            coordinated=CoordinatedPorts(
+                client=client, store=coordinated_store, bootstrap=self.tiering.bootstrap
+            ),
         )
         self.tiering.log_usages.cache = diskless.cache
         await running.enter_async_context(diskless)
@@ -76,26 +84,59 @@ class RemoteStorage:
         self.tiering.broker_logs.producers_behind = diskless.windows.behind
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
-        return diskless
+        node_id, view = base.config.node_id, base.view
+        storage = Need(
+            lambda: store.is_troubled or coordinated_store.is_troubled,
+            partial(
+                probe_storage, node_id, view, leader_based=store, coordinated=coordinated_store
+            ),
+        )
+        coordinator = Need(diskless.misses_coordinator, partial(client.commit, (), {}))
+        withdrawal = Withdrawal(
+            {
+                "storage service": storage,
+                "batch coordinator": coordinator,
+                "log directories": _log_dirs(base),
+            },
+            node_id=node_id,
+            view=view,
+            peer=peers.peer,
+            on_aside=diskless.give_up,
+        )
+        peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
+        return diskless, withdrawal
 
-    async def _connect_coordinator(
-        self, running: AsyncExitStack, base: Foundation
-    ) -> CoordinatedPorts:
-        config, cluster_id = base.config, base.view.cluster_id or ""
-        journal = GrpcJournalStore(await _connect_metadata(running, base))
-        client = CoordinatorClient(ONLY_SHARD, journal, client_settings(config.values))
-        store = await connect_store(
-            running,
-            wal_namespace(cluster_id),
-            wal_store_properties(config, cluster_id),
-            config.read(DisklessSettings).storage_endpoints,
+
+def _log_dirs(base: Foundation) -> Need:
+    """Copies of coordinated partitions need one that works."""
+
+    def have_failed() -> bool:
+        return not any(online for *_, online in base.logs.log_dir_states()) and any(
+            is_coordinated(each.configs) for each in base.view.topics.values()
         )
-        assert store is not None
-        return CoordinatedPorts(
-            client=await running.enter_async_context(client),
-            store=store,
-            bootstrap=self.tiering.bootstrap,
-        )
+
+    async def probe() -> None:
+        if have_failed():
+            raise UnavailableError("all have failed; repair them and restart the broker")
+
+    return Need(have_failed, probe)
+
+
+async def _connect_coordinator(
+    running: AsyncExitStack, base: Foundation
+) -> tuple[CoordinatorClient, PatientStore]:
+    """With the store of the coordinated topics' WAL files."""
+    config, cluster_id = base.config, base.view.cluster_id or ""
+    journal = GrpcJournalStore(await _connect_metadata(running, base))
+    client = CoordinatorClient(ONLY_SHARD, journal, client_settings(config.values))
+    store = await connect_store(
+        running,
+        wal_namespace(cluster_id),
+        wal_store_properties(config, cluster_id),
+        config.read(DisklessSettings).storage_endpoints,
+    )
+    assert store is not None
+    return await running.enter_async_context(client), PatientStore(store)
 
 
 async def start_remote_storage(

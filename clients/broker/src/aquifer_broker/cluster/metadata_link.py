@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, Self, cast
 
 import structlog
-from aquifer_core.cluster_metadata.topology import HELD_UNTIL, BrokerInfo, Lease
+from aquifer_core.cluster_metadata.topology import HELD_UNTIL, WITHDRAWN_FEATURE, BrokerInfo, Lease
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -101,6 +101,8 @@ class BrokerLease:
         self._on_superseded = on_superseded
         self._lease: Lease | None = None
         self._is_lost = False
+        self._announced: tuple[str, ...] | None = None
+        self._loop: SupervisedLoop | None = None
         self._running = AsyncExitStack()
 
     @property
@@ -114,14 +116,23 @@ class BrokerLease:
             InvalidConfigurationError: A running process has this broker's id.
         """
         self._lease = await acquire_id(self._register)
-        loop = SupervisedLoop(
+        self._loop = SupervisedLoop(
             "broker lease",
             self._renew,
             interval_s=self._lease.lease_ms / 1000 / RENEWALS_PER_LEASE,
             backoff_max_s=1.0,
         )
-        await self._running.enter_async_context(loop)
+        await self._running.enter_async_context(self._loop)
         return self
+
+    def set_withdrawn(self, is_withdrawn: bool) -> None:
+        """Changes the registration, which keeps its epoch."""
+        features = tuple(each for each in self._broker.features if each != WITHDRAWN_FEATURE)
+        self._broker = replace(
+            self._broker, features=features + (WITHDRAWN_FEATURE,) * is_withdrawn
+        )
+        if self._loop is not None:
+            self._loop.wake()
 
     async def __aexit__(self, *exc: object) -> None:
         await self._running.aclose()
@@ -133,10 +144,15 @@ class BrokerLease:
                     self._broker.broker_id, self._lease.broker_epoch
                 )
         except (AquiferError, TimeoutError) as error:
-            logger.warning("not_unregistered", error=str(error))
+            logger.warning("not_unregistered", error=str(error) or "timed out")
 
     async def _register(self) -> Lease:
-        lease = await self._metadata.register_broker(self._broker)
+        # A request without a response may have taken effect.
+        broker, self._announced = self._broker, None
+        lease = await self._metadata.register_broker(broker)
+        self._announced = broker.features
+        if not self._is_lost and self._lease and lease.broker_epoch == self._lease.broker_epoch:
+            return lease
         self._broker = replace(self._broker, broker_epoch=lease.broker_epoch)
         self._on_registered(lease.broker_epoch)
         logger.info("broker_registered", broker_epoch=lease.broker_epoch, lease_ms=lease.lease_ms)
@@ -146,6 +162,8 @@ class BrokerLease:
         assert self._lease is not None
         try:
             if not self._is_lost and await self._is_renewed(self._lease):
+                if self._announced != self._broker.features:
+                    self._lease = await self._register()
                 return
             # An unanswered registration may have succeeded, and the previous epoch would then look
             # superseded.

@@ -11,6 +11,7 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
+from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.ids import KafkaUuid
 
 __all__ = ["ClusterChange", "ClusterView"]
@@ -42,6 +43,7 @@ class ClusterView:
         broker_epoch: Of this process's registration. It is -1 until the view contains it, and
             until then the roles in the view are those of the previous process.
         is_replaced: Whether another process has registered with this one's id since it did.
+        is_aside: Whether this process has withdrawn or left, and others serve diskless topics instead.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
     """
@@ -51,6 +53,7 @@ class ClusterView:
         self._incarnation = incarnation
         self.broker_epoch = -1
         self.is_replaced = False
+        self.is_aside = False
         self.version = 0
         self.wal_epoch = 0
         self.wal_floor = -1
@@ -198,6 +201,10 @@ class ClusterView:
             has_registered = self.is_replaced or self.broker_epoch >= 0
             self.broker_epoch = next((each.broker_epoch for each in own), -1)
             self.is_replaced = has_registered and self.broker_epoch < 0
+            others = {each.incarnation for each in serving(brokers.values(), coordinated=False)}
+            self.is_aside = (
+                self.broker_epoch >= 0 and bool(others) and self._incarnation not in others
+            )
         return changed
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:

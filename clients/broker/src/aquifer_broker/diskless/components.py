@@ -127,18 +127,20 @@ class DisklessComponents:
         self.coordinated_writer: WalWriter | None = None
         self._coordinated = self._shared
         self._copies: Copies | None = None
+        self._committer: CoordinatorCommitter | None = None
         if coordinated is not None:
             reader = WalReader(coordinated.store, tasks, settings.buffer_bytes // 2)
             self._coordinated = replace(self._shared, reader=reader)
             self._copies = Copies(coordinated.client, partitions, coordinated.bootstrap, tasks)
+            self._committer = CoordinatorCommitter(
+                coordinated.client, tasks, self._copies.note_acknowledged
+            )
             self.coordinated_writer = WalWriter(
                 settings,
                 node_id=node_id,
                 view=view,
                 store=coordinated.store,
-                committer=CoordinatorCommitter(
-                    coordinated.client, tasks, self._copies.note_acknowledged
-                ),
+                committer=self._committer,
                 tasks=tasks,
                 on_stored=partial(_remember, reader),
             )
@@ -165,6 +167,17 @@ class DisklessComponents:
 
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
+
+    def misses_coordinator(self) -> bool:
+        """Whether the latest commit or update of the copies has failed."""
+        return (self._committer is not None and self._committer.is_failing) or (
+            self._copies is not None and self._copies.is_failing
+        )
+
+    def give_up(self, cause: str) -> None:
+        """See `WalWriter.give_up`."""
+        for writer in self._writers:
+            writer.give_up(cause)
 
     async def reports(self, partitions: Sequence[TopicIdPartition]) -> list[WalReport]:
         """Reports for the WAL File Manager, leaving out partitions that cannot report here and now."""

@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
+    NotLeaderError,
     OffsetOutOfRangeError,
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
@@ -86,7 +87,7 @@ class Materialiser:
         self._log = partition.log
         self._shared = shared
         self._fills: dict[DisklessSegment, asyncio.Task[None]] = {}
-        self._failures: dict[tuple[DisklessSegment, int], str] = {}
+        self._failures: dict[tuple[DisklessSegment, int], AquiferError] = {}
         self._followed_offset = self._log.log_end_offset
         self._log_bytes = self._log.size_bytes
         self._is_following = False
@@ -115,7 +116,8 @@ class Materialiser:
             if not keep:
                 return await self._download(segment, batches)
             if (failure := self._failures.get((segment, batches.start))) is not None:
-                raise RemoteStorageUnavailableError(failure)
+                has_left = isinstance(failure, NotLeaderError)
+                raise (NotLeaderError if has_left else RemoteStorageUnavailableError)(str(failure))
             if (fill := self.prepare(segment, batches)) is not None:
                 await asyncio.shield(fill)
         return data
@@ -163,8 +165,9 @@ class Materialiser:
             if ended is None or not ended.cancelled():
                 fill = self._next_fill()
         except AquiferError as error:
-            partition = str(self._log.topic_id_partition)
-            logger.error("wal_read_failed", partition=partition, error=str(error))
+            if self._log.is_online:
+                partition = str(self._log.topic_id_partition)
+                logger.error("wal_read_failed", partition=partition, error=str(error))
         finally:
             self._is_following = fill is not None
             if fill is None:
@@ -220,7 +223,7 @@ class Materialiser:
             cache.write(segment, segment.limited(gap, len(data)), data)
         except AquiferError as error:
             key = (segment, gap.start)
-            self._failures[key] = str(error)
+            self._failures[key] = error
             asyncio.get_running_loop().call_later(_RETRY_S, self._failures.pop, key)
         finally:
             del self._fills[segment]
@@ -232,6 +235,10 @@ class Materialiser:
                 with telemetry.read_span(self._log.topic_id_partition, segment, batches):
                     data = await self._assemble(segment, batches)
         except (AquiferError, TimeoutError) as error:
+            if not self._log.is_online:
+                raise NotLeaderError(
+                    f"{self._log.topic_id_partition} is no longer on this broker"
+                ) from error
             outcome = "unavailable"
             if isinstance(error, RemoteResourceNotFoundError | CorruptDataError):
                 outcome = "failed" if isinstance(error, CorruptDataError) else "not_found"

@@ -11,7 +11,13 @@ import structlog
 from aquifer_client import RemoteRoleConfig
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
-from aquifer_core.errors import DeadlineExceededError, UnavailableError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    DeadlineExceededError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_rpc.channel import connect
 
@@ -20,6 +26,10 @@ logger = structlog.get_logger(__name__)
 _T = TypeVar("_T")
 _ZONE_TIMEOUT_S: Final = 5.0
 _AVOID_S: Final = 10.0
+# Also covers the time in which a broker that is cut off withdraws.
+_PATIENCE_S: Final = 5.0
+_RETRY_S: Final = 0.25
+_SLOW_S: Final = 2.0
 
 
 class ZonePreferringStore:
@@ -45,6 +55,55 @@ class ZonePreferringStore:
                 logger.warning("zone_storage_unavailable", error=str(error) or "timed out")
                 self._avoid_until_s = time.monotonic() + _AVOID_S
         return await operation(self._fallback)
+
+
+class PatientStore:
+    """Waits out a short outage, such as a restart of the storage service, and knows of trouble.
+
+    Attributes:
+        direct: Makes one attempt, and is not watched.
+    """
+
+    def __init__(self, store: WalStore) -> None:
+        self.direct = store
+        self._failing_since_s = inf
+        self._started_s: dict[object, float] = {}
+
+    @property
+    def is_troubled(self) -> bool:
+        """Whether the last call has failed, or one is slow."""
+        oldest_s = next(iter(self._started_s.values()), inf)
+        return self._failing_since_s < inf or time.monotonic() - oldest_s > _SLOW_S
+
+    def note_success(self) -> None:
+        """Call when `direct` has worked."""
+        self._failing_since_s = inf
+
+    async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
+        await self._call(lambda: self.direct.put(file, sections))
+
+    async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
+        return await self._call(lambda: self.direct.read(file, position, size))
+
+    async def _call(self, operation: Callable[[], Awaitable[_T]]) -> _T:
+        started_s = self._started_s[operation] = time.monotonic()
+        try:
+            while True:
+                try:
+                    result = await operation()
+                except (RemoteResourceNotFoundError, CorruptDataError):
+                    raise
+                except AquiferError as error:
+                    self._failing_since_s = min(self._failing_since_s, time.monotonic())
+                    waited_s = time.monotonic() - min(started_s, self._failing_since_s)
+                    if waited_s >= _PATIENCE_S or not isinstance(error, UnavailableError):
+                        raise
+                    await asyncio.sleep(_RETRY_S)
+                else:
+                    self.note_success()
+                    return result
+        finally:
+            del self._started_s[operation]
 
 
 async def connect_store(

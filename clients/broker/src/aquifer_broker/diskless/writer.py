@@ -233,6 +233,12 @@ class WalWriter:
         done, _ = await asyncio.wait([write.future() for write in stream])
         return all(each.result().error is ErrorCode.none for each in done)
 
+    def give_up(self, cause: str) -> None:
+        """Fails all batches without a result, so that their producers turn to another broker."""
+        for write in [next(iter(stream)) for stream in self._streams.values()]:
+            code = ErrorCode.request_timed_out if write.is_sent else ErrorCode.kafka_storage_error
+            self._complete(write, CommitResult(code, cause))
+
     async def close(self, timeout_s: float) -> None:
         """Gives buffered batches, such as those with acks=0, time to finish, and fails the rest."""
         self._close_file()

@@ -1,26 +1,21 @@
 """Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions."""
 
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.zones import zone_leader
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.zones import (
-    brokers_by_zone,
-    is_diskless,
-    zone_broker,
-    zone_leader,
-    zone_of,
-)
+from aquifer_broker.diskless.coordinated.replicas import ShownReplicas
+from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless, named_rack, zone_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -35,7 +30,6 @@ logger = structlog.get_logger(__name__)
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _BROKERS_ENDPOINT: Final = 1
-_JAVA_CLIENT: Final = "apache-kafka-java"
 
 
 class ApiVersionsHandler:
@@ -43,12 +37,11 @@ class ApiVersionsHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the version table."""
-        error = ErrorCode.none
+        error, call.client.asked_versions = ErrorCode.none, True
         if call.version >= 3:
             texts = (call.body.client_software_name, call.body.client_software_version)
             if not all(_SOFTWARE.fullmatch(text) for text in texts):
                 error = ErrorCode.invalid_request
-            call.client.is_java = call.body.client_software_name == _JAVA_CLIENT
         return {
             "error_code": error,
             "api_keys": [
@@ -82,11 +75,11 @@ class MetadataHandler:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
         topics = await self._topics(call)  # first, so that a leader that is new by then is listed
+        brokers = self._brokers(call.client.listener)
         return {
-            "brokers": self._brokers(call.client.listener),
+            "brokers": brokers,
             "cluster_id": view.cluster_id,
-            # Every broker accepts admin requests, so name this one as the controller.
-            "controller_id": self._services.config.node_id,
+            "controller_id": _controller(self._services, [each["node_id"] for each in brokers]),
             "topics": topics,
             "error_code": ErrorCode.none,
         }
@@ -167,40 +160,21 @@ class MetadataHandler:
 
     async def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
         view, listener = self._services.view, call.client.listener
-        zone = zone_of(call.request.client_id) if is_diskless(topic) else None
-        if is_coordinated(topic.configs):
-            return await self._describe_coordinated(topic, call, zone)
+        zone, coordinated = None, is_coordinated(topic.configs)
+        if is_diskless(topic) and (marked := zone_of(call.request.client_id)):
+            zone = named_rack(marked, (each.rack for each in view.brokers.values()))
+        zones: Mapping[str, Sequence[int]] = {}
+        if zone or coordinated:
+            zones = brokers_by_zone(view, listener, coordinated=coordinated)
+        shown = ShownReplicas(view, topic, zones, zone) if coordinated else None
 
         def describe(info: PartitionInfo) -> dict[str, Any]:
+            if shown is not None:
+                return _partition(view, shown.of(info), listener)
             entry = _partition(view, info, listener)
-            if zone and entry["error_code"] is ErrorCode.none:
-                entry["leader_id"] = zone_leader(view, info, zone, listener)
+            if zone and zone in zones and entry["error_code"] is ErrorCode.none:
+                entry["leader_id"] = zone_leader(info, zones[zone])
             return entry
-
-        return _topic(topic, await call.pace.map(describe, topic.partitions))
-
-    async def _describe_coordinated(
-        self, topic: TopicInfo, call: Call, zone: str | None
-    ) -> dict[str, Any]:
-        """The only replica is the broker that the client should use: the one in its zone, else the home.
-
-        Metadata does not carry `client.rack`, and the Java consumer follows a preferred read replica
-        only if it is listed. So Java clients without a zone get every zone's broker as a replica.
-        """
-        view, listener = self._services.view, call.client.listener
-        zones = brokers_by_zone(view, listener) if zone or call.client.is_java else {}
-
-        def describe(info: PartitionInfo) -> dict[str, Any]:
-            if zone in zones:
-                leader = zone_broker(topic.name, info, zones[zone])
-                info = replace(
-                    info, leader=leader, replicas=(leader,), isr=(leader,), offline_replicas=()
-                )
-            elif zones and not zone:
-                others = {zone_broker(topic.name, info, each) for each in zones.values()}
-                replicas = (*info.replicas, *sorted(others.difference(info.replicas)))
-                info = replace(info, replicas=replicas, isr=replicas)
-            return _partition(view, info, listener)
 
         return _topic(topic, await call.pace.map(describe, topic.partitions))
 
@@ -246,6 +220,8 @@ class DescribeTopicPartitionsHandler:
     def _describe(
         self, topic: TopicInfo, page: tuple[PartitionInfo, ...], listener: str
     ) -> dict[str, Any]:
+        if is_coordinated(topic.configs):
+            page = tuple(map(ShownReplicas(self._services.view, topic, {}).of, page))
         partitions = [
             {
                 **_partition(self._services.view, each, listener),
@@ -285,7 +261,9 @@ class DescribeClusterHandler:
         return {
             "error_code": ErrorCode.none,
             "cluster_id": view.cluster_id or str(KafkaUuid.ZERO),
-            "controller_id": self._services.config.node_id,
+            "controller_id": _controller(
+                self._services, [each["broker_id"] for each in entries if not each["is_fenced"]]
+            ),
             "brokers": entries,
         }
 
@@ -301,6 +279,12 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
         "port": endpoint.port,
         "rack": broker.rack or None,
     }
+
+
+def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
+    """Every broker accepts admin requests, so it names itself unless it has left the cluster."""
+    own = services.config.node_id
+    return own if own in listed or not listed else listed[0]
 
 
 def _partition(view: ClusterView, partition: PartitionInfo, listener: str) -> dict[str, Any]:

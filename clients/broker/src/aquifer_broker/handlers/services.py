@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata import internal_topics
-from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.cluster_metadata.topology import NO_LEADER, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
 
@@ -16,6 +16,7 @@ from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
+from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.log.manager import LogManager
@@ -76,6 +77,13 @@ class BrokerServices:
     def config(self) -> BrokerConfig:
         """The configuration with the dynamic settings in force."""
         return self.current_config()
+
+    def sends_away(self, topic: TopicInfo, partition: int) -> bool:
+        """Whether the clients of a diskless partition must go elsewhere, because this broker has withdrawn or left."""
+        if not self.view.is_aside or not is_diskless(topic):
+            return False
+        info = topic.partition(partition)
+        return info is not None and info.leader not in (NO_LEADER, self.config.node_id)
 
     def sender_of(self, call: Call) -> int | None:
         """The id of the broker that sent a request; None for any other client."""

@@ -49,7 +49,6 @@ class Server(Protocol):
     admission: Admission
     budget: RequestBudget
     dispatch: Dispatch
-    draining: bool
     identify: Callable[[Client, bytes | None], None]
     listener: str
     login_gate: asyncio.Semaphore
@@ -83,6 +82,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._drained.set()
         self._paused = False
         self._dispatching = False
+        self._is_draining = False
         self._pending: deque[Reply | Deferred[Reply]] = deque()
         self._pending_weight = 0
         self._pending_api = b""
@@ -98,6 +98,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
     @property
     def host(self) -> str:
         return self._client.host
+
+    @property
+    def client(self) -> Client:
+        return self._client
 
     @property
     def busy(self) -> bool:
@@ -222,7 +226,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
 
     async def _serve_requests(self) -> None:
         try:
-            while not (self._server.draining or self._client.is_rejected):
+            while not (self._is_draining or self._client.is_rejected):
                 frame = self._state.next_frame()
                 if frame is not None:
                     answering = self._answer(frame)
@@ -285,7 +289,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._state.release(self._request_bytes)
         self._request_bytes = 0
         # Undoes `hurry_large_request`.
-        self._client.hurried = self._client.gone or self._server.draining
+        self._client.hurried = self._client.gone or self._is_draining
 
     async def _wait_until_unmuted(self) -> None:
         """Holds back a client that is over its quota, whether or not it honours the throttle time (KIP-219).
@@ -295,7 +299,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         """
         client = self._client
         while (left_s := client.muted_until_s - time.monotonic()) > 0:
-            if self._server.draining or client.gone or self._has_hung_up():
+            if self._is_draining or client.gone or self._has_hung_up():
                 break
             self._arrived.clear()
             with suppress(TimeoutError):
@@ -353,6 +357,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
 
     def drain(self) -> None:
         """Finishes the requests in progress and accepts no more."""
+        self._is_draining = True
         self._client.hurry()
         self._arrived.set()
 

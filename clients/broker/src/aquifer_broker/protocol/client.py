@@ -42,7 +42,7 @@ class Client:
         hurried: long polls should return now, because the client disconnected, the broker is
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
-        is_java: it has named itself as Apache Kafka's Java client in ApiVersions.
+        asked_versions: it has sent ApiVersions on this connection.
         principal: None until the client has authenticated.
         sasl: the authentication in progress.
         expires_s: monotonic time by which the client must authenticate again.
@@ -53,13 +53,13 @@ class Client:
 
     __slots__ = (
         "_on_hurry",
+        "asked_versions",
         "expires_s",
         "failed_fetches",
         "gone",
         "host",
         "hurried",
         "is_broker",
-        "is_java",
         "is_rejected",
         "listener",
         "muted_until_s",
@@ -80,7 +80,7 @@ class Client:
         self.gone = False
         self.failed_fetches = 0
         self.is_broker = False
-        self.is_java = False
+        self.asked_versions = False
         self.hurried = False
         self.muted_until_s = 0.0
         self.remote_until_s = float("-inf")

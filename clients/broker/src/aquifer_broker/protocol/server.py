@@ -101,6 +101,10 @@ class KafkaServer:
         """Connections with a request in progress."""
         return sum(connection.busy for connection in self._connections)
 
+    def client_connections(self) -> list[KafkaChannel]:
+        """The open connections, except those of followers."""
+        return [each for each in self._connections if not each.client.is_broker]
+
     async def __aenter__(self) -> Self:
         await self._acceptor.start(self._host, self._port)
         return self

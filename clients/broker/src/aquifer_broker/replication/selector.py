@@ -9,7 +9,9 @@ def follower_in_rack(partition: Partition, view: ClusterView, rack: str, offset:
 
     def is_in_rack(broker_id: int) -> bool:
         broker = view.brokers.get(broker_id)
-        return broker is not None and broker.alive and broker.rack == rack
+        return (
+            broker is not None and broker.alive and broker.rack == rack and not broker.is_withdrawn
+        )
 
     if is_in_rack(partition.info.leader):
         return None

@@ -31,10 +31,8 @@ logger = structlog.get_logger(__name__)
 _GAP_WAIT_S: Final = 1.0
 _RESEND_S: Final = 0.05
 _PROBE_S: Final = 0.2
-# Covers an orderly handover. Later responses on the producer's connection wait behind a batch, so it fails early.
-_PATIENCE_S: Final = 2.0
-# Covers a standby's takeover. Without a producer id, the client's retry of a committed batch would be a duplicate.
-_PATIENCE_IN_DOUBT_S: Final = 15.0
+# Covers a standby's takeover. Some clients retry only a few times, and a retry without a producer id can be a duplicate.
+_PATIENCE_S: Final = 15.0
 # The coordinator may read each one from the database, and they must fit a request.
 _MAX_TRANSACTIONAL_IDS: Final = 1024
 _REFUSED_PRODUCERS: Final = 10_000
@@ -113,6 +111,11 @@ class CoordinatorCommitter:
         self._is_sending = False
         self._failing_since_s = inf
         self._failure = ""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last request got no response."""
+        return self._failing_since_s < inf
 
     def refusal(self) -> CommitResult | None:
         if self._loop.time() - self._failing_since_s < _PATIENCE_S:
@@ -248,10 +251,8 @@ class CoordinatorCommitter:
 
     def _start_timer(self, pending: _Pending) -> None:
         if pending.timer is None:
-            could_repeat = pending.is_in_doubt and pending.batch.producer_id < 0
-            patience_s = _PATIENCE_IN_DOUBT_S if could_repeat else _PATIENCE_S
             pending.timer = self._loop.call_at(
-                self._failing_since_s + patience_s, self._give_up, pending
+                self._failing_since_s + _PATIENCE_S, self._give_up, pending
             )
 
     def _give_up(self, pending: _Pending) -> None:

@@ -66,6 +66,11 @@ class Copies:
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
         partitions.catch_up_copies = self.catch_up
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether the last request for updates has failed."""
+        return self._follower.failures_in_a_row > 0
+
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
         """Waits until copies have all that the journal had at the call (J3). Returns the partitions that do not."""
         keys = {log_key(each.topic_id, each.partition): each for each in partitions}

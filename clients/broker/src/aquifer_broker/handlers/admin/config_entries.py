@@ -10,14 +10,16 @@ from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.declared import declared_configs
 from aquifer_core.config.definitions import ConfigType, Definition
-from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.config.topic import TOPIC_DEFINITIONS, is_coordinated
 from aquifer_core.errors import InvalidConfigurationError
 
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.connection_keys import listener_limit_definition
 from aquifer_broker.config.group_keys import GROUP_DEFINITIONS
+from aquifer_broker.diskless.coordinated.replicas import MIN_INSYNC_REPLICAS, shown_min_insync
 from aquifer_broker.log.config import parse_server_defaults
 
 
@@ -68,6 +70,7 @@ def topic_entries(
     configs: Mapping[str, str],
     wanted: Iterable[str] | None = None,
     *,
+    view: ClusterView,
     as_given: bool = False,
 ) -> list[dict[str, Any]]:
     """Settings of a topic, from its stored configs; `wanted` None: all.
@@ -83,6 +86,9 @@ def topic_entries(
             layers = _topic_layers(config, dynamic, declared, definition)
             if name in configs and name not in declared:
                 layers = [(_Source.DEFAULT, name, configs[name])]
+            if name == MIN_INSYNC_REPLICAS and is_coordinated(configs):
+                source = _Source.TOPIC if name in declared else _Source.DEFAULT
+                layers = [(source, name, str(shown_min_insync(view, configs)))]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
     for name in sorted(declared.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
         # An earlier release can have stored a name that is too long for a response.

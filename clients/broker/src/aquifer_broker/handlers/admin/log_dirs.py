@@ -75,7 +75,7 @@ class DescribeLogDirsHandler:
         """Sizes of this broker's logs and of ongoing moves, by directory."""
         logs = self._services.logs
         wanted = _wanted(call.body.topics)
-        replicas = [(log, log.log_dir, _replica(log)) for log in logs.logs()]
+        replicas = [(log, log.log_dir, _replica(log)) for log in logs.logs() if self._counts(log)]
         replicas += [
             (each.log, each.log_dir, _replica(each.log, each.lag_bytes, future=True))
             for each in logs.future_logs()
@@ -91,12 +91,19 @@ class DescribeLogDirsHandler:
         ]
         return {"error_code": ErrorCode.none, "results": results}
 
+    def _counts(self, log: PartitionLog) -> bool:
+        """Tools add up the sizes, so only its home reports a coordinated partition."""
+        tip = log.topic_id_partition
+        hosted = self._services.partitions.get(tip.topic, tip.partition)
+        return not log.config.is_coordinated or (hosted is not None and hosted.is_assigned_leader)
+
 
 def _replica(log: PartitionLog, lag_bytes: int = 0, *, future: bool = False) -> dict[str, Any]:
     local_offsets = log.log_end_offset - log.local_log_start_offset
+    size_bytes = log.logical_bytes if log.config.is_coordinated else log.size_bytes - lag_bytes
     return {
         "partition_index": log.topic_id_partition.partition,
-        "partition_size": log.size_bytes - lag_bytes,
+        "partition_size": size_bytes,
         # An estimate: a move copies bytes, not records.
         "offset_lag": math.ceil(local_offsets * lag_bytes / max(log.size_bytes, 1)),
         "is_future_key": future,

@@ -96,6 +96,7 @@ class CreateTopicsHandler:
                     dynamic_of(self._services),
                     configs,
                     None if with_defaults else topic.configs,
+                    view=self._services.view,
                     as_given=True,
                 )
             ],

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Self
 
 import structlog
+from aquifer_core.cluster_metadata.zones import zone_broker
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -14,7 +15,7 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless, zone_broker
+from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless
 from aquifer_broker.handlers.fetch.forwarding import is_beyond_leader
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
@@ -108,6 +109,7 @@ class FetchPass:
         rack: str | None = None,
         has_zone: bool = False,
         listener: str = "",
+        is_like_kafkajs: bool = False,
     ) -> None:
         """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
 
@@ -126,6 +128,7 @@ class FetchPass:
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
         self.unsure: list[PartitionRead] = []
+        self._is_like_kafkajs = is_like_kafkajs
         self._has_waited = False
         self._has_zone = has_zone
         self._listener = listener
@@ -142,13 +145,8 @@ class FetchPass:
     async def read(self, target: FetchTarget) -> PartitionRead:
         """Reads one target; protocol errors are returned, not raised."""
         read = PartitionRead(target=target)
-        hosted = self._locate(target)
-        if isinstance(hosted, ErrorCode):
-            read.error = hosted
-            if hosted is ErrorCode.not_leader_or_follower and self._is_coordinated(target):
-                self.unsure.append(read)
+        if (hosted := self._find(read)) is None:
             return read
-        read.hosted = hosted
         if not self._has_waited and (journal := hosted.log.diskless.journal_if_behind):
             self._has_waited = True
             await journal.await_acknowledged()
@@ -173,6 +171,24 @@ class FetchPass:
             await self._doubt(read, hosted)
         return read
 
+    def _find(self, read: PartitionRead) -> Partition | None:
+        """The partition to read; None if the outcome is already set."""
+        if self._services.view.is_aside and self._sends_away(read.target):
+            read.error = ErrorCode.not_leader_or_follower
+            return None
+        hosted = self._locate(read.target)
+        if isinstance(hosted, ErrorCode):
+            read.error = hosted
+            if hosted is ErrorCode.not_leader_or_follower and self._is_coordinated(read.target):
+                self.unsure.append(read)
+        else:
+            read.hosted = hosted
+        return read.hosted
+
+    def _sends_away(self, target: FetchTarget) -> bool:
+        topic = self._services.view.topic(target.topic.topic) if target.topic else None
+        return topic is not None and self._services.sends_away(topic, target.partition)
+
     def _is_idle(self, hosted: Partition, offsets: LogOffsets, offset: int) -> bool:
         return (
             offsets.bound(self._isolation) <= offset <= offsets.log_end_offset
@@ -195,7 +211,8 @@ class FetchPass:
 
     @cached_property
     def _rack_brokers(self) -> Sequence[int]:
-        return brokers_by_zone(self._services.view, self._listener).get(self._rack or "", ())
+        zones = brokers_by_zone(self._services.view, self._listener, coordinated=True)
+        return zones.get(self._rack or "", ())
 
     def _stands_in(self, topic: str) -> bool:
         return self._has_zone and is_diskless(self._services.view.topic(topic))
@@ -312,6 +329,9 @@ class FetchPass:
         if not self._rack or offset < log.log_start_offset:
             return False
         if log.config.is_coordinated:
+            if self._is_like_kafkajs and read.target.current_leader_epoch < 0:
+                # It would wait five minutes for a read replica that has left the cluster.
+                return False
             # A consumer that is out of range elsewhere returns here, and must be told so.
             if hosted.is_assigned_leader and not self._has_zone and offset <= log.log_end_offset:
                 chosen = zone_broker(log.topic_id_partition.topic, hosted.info, self._rack_brokers)

@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
-from aquifer_core.errors import UnavailableError
+from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
@@ -80,11 +80,11 @@ class DisklessWrites:
         """Keeps a classic batch behind the producer's diskless ones after the topic was switched.
 
         Raises:
-            UnavailableError: One of those failed.
+            NotLeaderError: One of those failed.
         """
         wal = self._services.wal
         if wal is not None and not await wal.drain(partition, batch, self._client):
-            raise UnavailableError("an earlier batch of this producer failed")
+            raise NotLeaderError("an earlier batch of this producer failed")
 
     def seal(self) -> asyncio.Future[None] | None:
         """Ends the request; returns the completion of its batches, or None if it has none."""
@@ -166,9 +166,11 @@ def _response(write: Write, *, was_added: bool = False) -> PartitionResponse:
     assert result is not None
     if was_added and result.error is ErrorCode.transaction_abortable:
         result = _NOT_ADDED
+    # Many clients do not retry KAFKA_STORAGE_ERROR, and another broker may well succeed.
+    is_unavailable = result.error is ErrorCode.kafka_storage_error
     return {
         "index": write.partition.partition,
-        "error_code": result.error,
+        "error_code": ErrorCode.not_leader_or_follower if is_unavailable else result.error,
         "base_offset": result.base_offset,
         "log_append_time": result.log_append_time_ms,
         "log_start_offset": result.log_start_offset,

@@ -205,10 +205,11 @@ class ProduceHandler:
         if data.records is None:
             return ErrorCode.invalid_record
         topic = target.topic
-        if not isinstance(topic, TopicInfo) or (
-            target.is_diskless and topic.partition(data.index) is not None
-        ):
+        if not isinstance(topic, TopicInfo):
             return topic
+        if target.is_diskless and topic.partition(data.index) is not None:
+            is_sent_away = self._services.sends_away(topic, data.index)
+            return ErrorCode.not_leader_or_follower if is_sent_away else topic
         return self._services.partitions.leader(topic.name, data.index)
 
 

@@ -1,0 +1,55 @@
+"""Sends clients to other brokers after this one has left the cluster, and before it closes."""
+
+import asyncio
+from collections.abc import Collection
+from typing import Final
+
+from aquifer_core.config.topic import is_coordinated
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.protocol.channel import KafkaChannel
+from aquifer_broker.protocol.server import KafkaServer
+
+_STEP_S: Final = 0.1
+_REFUSING_S: Final = 0.5
+_ANSWERING_S: Final = 2.0
+
+
+async def send_clients_away(
+    view: ClusterView,
+    servers: Collection[KafkaServer],
+    hurry: asyncio.Event,
+    *,
+    node_id: int,
+    is_stateless: bool,
+) -> None:
+    """Returns early if no other broker runs, or `hurry` is set.
+
+    Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet ones refresh their metadata when a connection
+    ends, and this broker may be the only one that they know. So a broker whose address may never
+    return disconnects its clients, and then goes on answering them.
+    """
+
+    def connections() -> list[KafkaChannel]:
+        return [each for server in servers for each in server.client_connections()]
+
+    def has_others() -> bool:
+        return any(each.broker_id != node_id for each in view.live_brokers())
+
+    async def stay(seconds: float) -> None:
+        for _ in range(round(seconds / _STEP_S)):
+            if hurry.is_set() or not has_others():
+                return
+            await asyncio.sleep(_STEP_S)
+
+    has_coordinated = any(is_coordinated(each.configs) for each in view.topics.values())
+    if hurry.is_set() or not (is_stateless or has_coordinated) or not connections():
+        return
+    await view.wait_until(lambda: view.is_aside or not has_others(), _REFUSING_S)
+    for each in connections():
+        each.client.hurry()
+    await stay(_REFUSING_S)
+    if is_stateless:
+        for each in connections():
+            each.drain()
+        await stay(_ANSWERING_S)

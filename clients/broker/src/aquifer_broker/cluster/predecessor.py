@@ -1,0 +1,49 @@
+"""Ends the registration that a killed stateless broker has left at this broker's address."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
+from aquifer_core.errors import AquiferError
+
+from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.view import ClusterView
+
+logger = structlog.get_logger(__name__)
+
+_CONNECT_S: Final = 1.0
+
+
+async def end_predecessors(
+    own: BrokerInfo, view: ClusterView, metadata: ClusterMetadata, *, peer_listener: str
+) -> None:
+    """Call before registering, so that clients never see two brokers at one address.
+
+    If that fails, the lease expires. If the other broker is running after all, it registers again.
+    """
+    for other in view.live_brokers():
+        theirs = other.endpoint(peer_listener)
+        if not other.is_stateless or set(other.endpoints) - {theirs} - set(own.endpoints):
+            continue
+        if theirs is not None and theirs not in own.endpoints and await _is_open(theirs):
+            logger.warning(
+                "address_shared",
+                broker_id=other.broker_id,
+                remedy="give each broker its own advertised.listeners",
+            )
+            continue
+        logger.info("predecessor_replaced", broker_id=other.broker_id)
+        with suppress(AquiferError):
+            await metadata.unregister_broker(other.broker_id, other.broker_epoch)
+
+
+async def _is_open(endpoint: Endpoint) -> bool:
+    try:
+        async with asyncio.timeout(_CONNECT_S):
+            _, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+    except OSError:
+        return False
+    writer.close()
+    return True

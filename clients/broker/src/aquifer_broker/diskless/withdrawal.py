@@ -1,0 +1,133 @@
+"""Withdraws a broker from diskless topics while it lacks something that other brokers have."""
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.errors import AquiferError
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.messages import RequestKind
+
+logger = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 0.5
+_PROBE_S: Final = 2.0
+_COMPARISONS: Final = 2
+_COMPARISON_PAUSE_S: Final = 0.25
+_WITNESSES: Final = 3
+_SUCCESSES_TO_RETURN: Final = 4
+_WORKS: Final = b"works"
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """Something that diskless topics need, such as a service.
+
+    Attributes:
+        is_troubled: Whether the broker's own traffic suggests a probe. A healthy broker makes none.
+        probe: Raises `AquiferError` unless it works here.
+    """
+
+    is_troubled: Callable[[], bool]
+    probe: Callable[[], Awaitable[object]]
+
+
+class Withdrawal:
+    """`loop`, entered by the owner, decides.
+
+    A broker withdraws only if its probes fail before and after those of another broker succeed. So an
+    outage of a service, and its end, move nothing.
+
+    Attributes:
+        announce: Set by the owner; tells the cluster whether this broker has withdrawn.
+    """
+
+    def __init__(
+        self,
+        needs: Mapping[str, Need],
+        *,
+        node_id: int,
+        view: ClusterView,
+        peer: Callable[[int, str], Peer],
+        on_aside: Callable[[str], None],
+    ) -> None:
+        """Brokers name `needs` to each other. `on_aside` gets the cause once clients are told to go elsewhere."""
+        self.announce: Callable[[bool], None] = lambda _: None
+        self.loop = SupervisedLoop("withdrawal", self._review, interval_s=_INTERVAL_S)
+        self._needs = needs
+        self._node_id = node_id
+        self._view = view
+        self._peer = peer
+        self._lacks: str | None = None
+        self._cause = ""
+        self._successes = 0
+
+        def on_change(_: object) -> None:
+            if self._lacks is not None and view.is_aside:
+                on_aside(self._cause)
+
+        view.on_change(on_change)
+
+    async def probe_for(self, _sender: int, payload: memoryview) -> bytes:
+        """Handles `RequestKind.PROBE_NEED`."""
+        need = self._needs.get(str(payload, "ascii", "replace"))
+        return b"" if need is None or await _failure(need) else _WORKS
+
+    async def _review(self) -> None:
+        if self._lacks is not None:
+            await self._try_to_return(self._lacks)
+            return
+        for name, need in self._needs.items():
+            if need.is_troubled() and (failure := await self._failure_only_here(name)):
+                logger.error("broker_withdrawn", needs=name, error=failure)
+                self._lacks, self._successes = name, 0
+                self._cause = f"broker {self._node_id} cannot use its {name}: {failure}"
+                self.announce(True)
+                return
+
+    async def _try_to_return(self, name: str) -> None:
+        self._successes = 0 if await _failure(self._needs[name]) else self._successes + 1
+        if self._successes == _SUCCESSES_TO_RETURN:
+            logger.info("broker_returned", needs=name)
+            self._lacks = None
+            self.announce(False)
+
+    async def _failure_only_here(self, name: str) -> str | None:
+        need = self._needs[name]
+        for _ in range(_COMPARISONS):
+            if not (self._others() and await _failure(need) and await self._works_elsewhere(name)):
+                return None
+            await asyncio.sleep(_COMPARISON_PAUSE_S)
+        return await _failure(need)
+
+    def _others(self) -> list[BrokerInfo]:
+        live = self._view.live_brokers()
+        return [each for each in live if each.broker_id != self._node_id and not each.is_withdrawn]
+
+    async def _works_elsewhere(self, name: str) -> bool:
+        """Brokers of earlier releases refuse the request."""
+        others = self._others()
+        for broker in random.sample(others, min(len(others), _WITNESSES)):
+            with suppress(AquiferError, TimeoutError):
+                async with asyncio.timeout(_PROBE_S + 1):
+                    peer = self._peer(broker.broker_id, "withdrawal")
+                    if bytes(await peer.call(RequestKind.PROBE_NEED, name.encode())) == _WORKS:
+                        return True
+        return False
+
+
+async def _failure(need: Need) -> str | None:
+    try:
+        async with asyncio.timeout(_PROBE_S):
+            await need.probe()
+    except (AquiferError, TimeoutError) as error:
+        return str(error) or "timed out"
+    return None
