@@ -20,6 +20,7 @@ async def test_only_the_topic_with_a_broken_election_rule_loses_records(tmp_path
         [
             Injection(faults.isolate, 1, 4),
             Injection(faults.fence, 1, delay_s=1),
+            Injection(faults.cut_from_storage, 3, 6),
             Injection(coordinators.split_coordinators, 1, 1),
         ],
         [

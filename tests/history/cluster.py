@@ -37,6 +37,7 @@ class Cluster(Stack):
         self._open_link = open_link
         self.replication_links = {}
         self.metadata_links = {}
+        self.storage_links = {}
         self.coordinator_links = {}
         self.journal_links = {}
         self.metadata = None
@@ -196,6 +197,7 @@ class Cluster(Stack):
         metadata = self.metadata_links[number + 1] = self._open_link(
             self._ports["metadata"][0].number
         )
+        storage = self.storage_links[number + 1] = self._open_link(self._ports["storage"][0].number)
         clients = f"PLAINTEXT://{self.address('broker', number)}"
         return super()._broker_properties(number) | {
             "broker.rack": f"zone-{number + 1}",
@@ -204,6 +206,7 @@ class Cluster(Stack):
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT",
             "inter.broker.listener.name": "REPLICATION",
             "aquifer.metadata.endpoints": metadata.address,
+            "remote.log.storage.endpoints": storage.address,
         }
 
 

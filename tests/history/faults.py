@@ -106,6 +106,14 @@ async def stall_metadata_link(cluster, broker_id, duration_s):
     link.resume()
 
 
+async def cut_from_storage(cluster, broker_id, duration_s):
+    """If it lasts, the broker withdraws."""
+    link = cluster.storage_links[broker_id]
+    await link.refuse()
+    await asyncio.sleep(duration_s)
+    link.resume()
+
+
 async def isolate(cluster, broker_id, duration_s):
     await asyncio.gather(
         cut_followers(cluster, broker_id, duration_s),
