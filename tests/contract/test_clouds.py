@@ -1,6 +1,7 @@
 """The storage contracts on the emulators of Google Cloud Storage and Azure Blob Storage."""
 
 from dataclasses import asdict, replace
+from itertools import cycle
 from uuid import uuid4
 
 import pytest
@@ -60,6 +61,27 @@ class TestObjects(ObjectStoreContract):
         assert [key async for key in objects.upload_keys("a")] == ["a.log"]
         assert await claims.abort_claimed_before(await objects.store_time_ms() + 60_000) == 1
         assert await keys(objects) == []
+
+    async def test_a_lost_response_is_not_a_conflict(self, objects, monkeypatch):
+        write, losses = objects._client.write, cycle([True, False])
+
+        def lose_first_response(*args, **options):
+            is_lost = next(losses)
+            write(*args, **options)
+            if is_lost:
+                raise ConnectionResetError
+
+        monkeypatch.setattr(objects._client, "write", lose_first_response)
+        assert await objects.create("a", b"first")
+        assert await objects.replace("a", b"second", found=b"first")
+        assert not await objects.create("a", b"second")
+
+    async def test_one_request_deletes_many_objects(self, objects):
+        written = [f"wal/v1/c/{number}/1-1-1" for number in range(4)]
+        for key in written:
+            await objects.put(key, b"1")
+        assert set(await objects.delete_in_bulk([*written[1:], "missing"])) >= set(written[1:])
+        assert await keys(objects) == written[:1]
 
     async def test_the_store_check_passes(self, objects, emulator):
         check = StoreCheck(objects, objects, STORE_CHECKS, clock=SystemClock())

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import threading
 from contextlib import asynccontextmanager
 
 import pytest
@@ -13,12 +14,15 @@ from aquifer_core.errors import (
     PositionOutOfRangeError,
     PreconditionError,
     RemoteResourceNotFoundError,
+    UnavailableError,
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import connect
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.app import running_server
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.settings import StorageSettings
+from fixtures.faulty_s3 import Fault
 from fixtures.storage.key_rings import new_key_ring
 
 FILE = WalFileId(7, 1, 2, 2**62)
@@ -87,6 +91,55 @@ async def test_lifecycle_on_the_filesystem(on_disk, encryption):
 
 async def test_lifecycle_on_s3(on_s3, encryption):
     await check_lifecycle(**on_s3, encryption=encryption)
+
+
+async def test_a_stalled_upload_is_sent_again(on_s3, faulty_s3):
+    """The service would wait an hour for the first request."""
+    on_s3["s3"]["read_timeout_s"] = 3600
+    faulty_s3.fail("put_object", fault=Fault(hang=True), key_part="wal/", times=1)
+    async with wal_store(**on_s3) as store:
+        await store.put(FILE, SECTIONS[:1])
+        assert [each.id for each in await store.scan()] == [FILE]
+        faulty_s3.heal()
+    assert faulty_s3.requests["put_object"] == 2
+
+
+async def test_an_upload_that_lands_after_the_deletion_is_listed_again(on_disk, monkeypatch):
+    may_land, landed, write = threading.Event(), threading.Event(), FilesystemObjectStore._write
+    first = iter([True])
+
+    def held_write(self, *args, **options):
+        if not next(first, False):
+            return write(self, *args, **options)
+        may_land.wait(60)
+        try:
+            return write(self, *args, **options)
+        finally:
+            landed.set()
+
+    monkeypatch.setattr(FilesystemObjectStore, "_write", held_write)
+    async with wal_store(**on_disk) as store:
+        await store.put(FILE, SECTIONS[:1])
+        await store.delete([FILE])
+        assert await store.scan() == []
+        may_land.set()
+        assert await asyncio.to_thread(landed.wait, 60)
+        assert [each.id for each in await store.scan()] == [FILE]
+        assert await store.partitions(FILE) == (A,)
+
+
+async def test_an_undeletable_file_keeps_no_other(on_s3, faulty_s3):
+    """A caller that asks for no failures gets an error."""
+    faulty_s3.fail("delete_objects", fault=Fault(status=501, code="NotImplemented"))
+    faulty_s3.fail("delete_object", fault=Fault(status=403, code="AccessDenied"), key_part="1-2-0")
+    locked, *others = files = [FILE._replace(sequence=number) for number in range(3)]
+    async with wal_store(**on_s3) as store:
+        for file in files:
+            await store.put(file, SECTIONS[:1])
+        with pytest.raises(UnavailableError, match="AccessDenied"):
+            await store.delete([locked, others[0]])
+        assert list(await store.delete_each([locked, others[1]])) == [locked]
+        assert [each.id for each in await store.scan()] == [locked]
 
 
 async def test_a_file_is_downloaded_once_per_replica(on_disk, tmp_path):

@@ -84,6 +84,14 @@ class GrpcWalStore:
         request = pb.DeleteWalFilesRequest(cluster_id=self._cluster_id, names=map(str, files))
         await call_unary(self._stub.DeleteWalFiles, request)
 
+    async def delete_each(self, files: Sequence[WalFileId]) -> dict[WalFileId, str]:
+        """Like `delete`, but returns the cause for each file that is left. An older service raises instead."""
+        request = pb.DeleteWalFilesRequest(
+            cluster_id=self._cluster_id, names=map(str, files), allow_partial=True
+        )
+        response = await call_unary(self._stub.DeleteWalFiles, request)
+        return {WalFileId.parse(name): cause for name, cause in response.failures.items()}
+
     async def _put_messages(
         self, file: WalFileId, sections: Sequence[WalSection]
     ) -> AsyncGenerator[object, None]:

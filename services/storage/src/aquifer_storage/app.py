@@ -32,6 +32,7 @@ from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.store import CloudObjectStore
 from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.adapters.hedged_writes import HedgedWrites
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
@@ -42,6 +43,7 @@ from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.maintenance.stalled_deletions import StalledDeletions
@@ -117,6 +119,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 keys,
                 metadata,
                 store_location(settings),
+                address=store_address(settings),
                 owner=owner,
                 read_only=settings.read_only,
             )
@@ -172,8 +175,13 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
+        connections, hedge_ratio = _request_settings(settings)
+        deleter = BulkDeleter(objects, limits, max_requests=max(1, connections * 3 // 4))
+        stack.push_async_callback(deleter.close)
+        writer = HedgedWrites(objects, hedge_ratio)
+        stack.push_async_callback(writer.close)
         mirrors = JournalMirrors(
-            objects, settings.key_prefix, storage.require_identity, storage.require_store
+            objects, settings.key_prefix, storage.require_identity, storage.require_store, deleter
         )
         server.add(
             add_ClusterManifestServiceServicer_to_server,
@@ -181,6 +189,8 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         wal = WalFiles(
             objects,
+            writer=writer,
+            deleter=deleter,
             key_prefix=settings.key_prefix,
             key_ring=ring,
             limits=limits,
@@ -219,6 +229,17 @@ def object_store(settings: StorageSettings) -> Store:
     return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
 
 
+def _request_settings(settings: StorageSettings) -> tuple[int, float]:
+    """The store's `connections` and `hedge_ratio`. A directory has the defaults."""
+    groups: dict[Backend, S3Settings | CloudSettings] = {
+        Backend.S3: settings.s3,
+        Backend.GCS: settings.gcs,
+        Backend.AZURE: settings.azure,
+    }
+    group = groups.get(settings.backend) or S3Settings()
+    return group.connections, group.hedge_ratio
+
+
 def _values(settings: CloudSettings) -> dict[str, Any]:
     return {
         name: value.get_secret_value() if isinstance(value, SecretStr) else value
@@ -235,6 +256,27 @@ def store_location(settings: StorageSettings) -> str:
     if settings.backend is Backend.AZURE:
         return f"az://{settings.azure.container}/{settings.key_prefix}"
     return f"s3://{settings.s3.bucket}/{settings.key_prefix}"
+
+
+def store_address(settings: StorageSettings) -> str:
+    """What tells stores with one `store_location` apart. It holds no credentials."""
+    if settings.backend is Backend.FILESYSTEM:
+        # Another volume at the same path. Unlike the device number, the inode survives a restart.
+        root = settings.filesystem.root
+        with suppress(OSError):  # the store's check reports that
+            if not settings.read_only:
+                root.mkdir(parents=True, exist_ok=True)
+            return str(root.stat().st_ino)
+        return ""
+    if settings.backend is Backend.GCS:
+        return settings.gcs.endpoint or ""
+    if settings.backend is Backend.S3:
+        return settings.s3.endpoint
+    azure = settings.azure
+    if azure.connection_string is None:
+        return f"{azure.account} {azure.endpoint}"
+    fields = azure.connection_string.get_secret_value().strip().lower().split(";")
+    return " ".join(each for each in fields if each.startswith(("accountname=", "blobendpoint=")))
 
 
 async def metadata_channel(

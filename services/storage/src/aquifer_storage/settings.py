@@ -69,7 +69,7 @@ class S3Settings(Group):
     connections: PositiveInt = 32
     """Maximum concurrent requests; read-ahead uses at most half."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs that are sent again because their response is late; 0 disables hedging."""
+    """Maximum fraction of GETs, and of uploads of WAL files, that are sent again because their response is late; 0 disables hedging."""
     connect_timeout_s: PositiveFloat = 5.0
     """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0
@@ -95,7 +95,7 @@ class CloudSettings(Group):
     connections: PositiveInt = 32
     """Maximum concurrent requests; read-ahead uses at most half."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs that are sent again because their response is late; 0 disables hedging."""
+    """Maximum fraction of GETs, and of uploads of WAL files, that are sent again because their response is late; 0 disables hedging."""
     connect_timeout_s: PositiveFloat = 5.0
     """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0

@@ -1,5 +1,6 @@
 """Both libraries against a scripted server: the failures and credentials that the emulators lack."""
 
+import asyncio
 import json
 import threading
 from contextlib import contextmanager
@@ -10,7 +11,11 @@ import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.uploads import CloudUpload
+from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
+from aquifer_storage.adapters.s3.store import S3ObjectStore
+from aquifer_storage.domain.ports import Surcharge
+from fixtures.polling import eventually
 from fixtures.storage.emulators import cloud_store
 from fixtures.storage.key_rings import private_pem, rsa_key
 
@@ -186,6 +191,125 @@ async def test_google_gets_a_token_and_sends_it(
             assert await store.get("a") == await store.get("b") == b"data"
     assert len(tokens.requests) == 1
     assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
+
+
+async def test_google_renews_a_token_in_the_background_and_survives_a_failure(
+    tls_authority, token_file
+):
+    expiring = (200, JSON, b'{"access_token": "granted", "expires_in": 200}')
+    rejection = (400, JSON, b'{"error": "invalid_grant"}')
+    with scripted(expiring, rejection) as tokens, scripted(OK, tls=tls_authority.server) as server:
+        file = token_file.with_name("key.json")
+        file.write_text(json.dumps(service_account(tokens.url, token_file)))
+        options = GcsOptions(
+            endpoint=server.url,
+            bucket="kafka",
+            credentials_file=file,
+            ca_file=tls_authority.ca_file,
+        )
+        async with cloud_store(options) as store:
+            assert await asyncio.gather(*map(store.get, "abcd")) == [b"data"] * 4
+            assert await store.get("e") == b"data"
+            await eventually(lambda: len(tokens.requests) > 1)
+            assert await store.get("f") == b"data"
+    assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
+
+
+def document(**fields):
+    return 200, JSON, json.dumps(fields).encode()
+
+
+async def surcharges(options, *answers):
+    with scripted(*answers) as server:
+        async with cloud_store(options(server.url)) as store:
+            return await store.surcharges("kept", "deleted")
+
+
+async def test_googles_costly_settings_are_read_from_the_bucket():
+    bucket = document(
+        versioning={"enabled": True},
+        softDeletePolicy={"retentionDurationSeconds": "604800"},
+        storageClass="NEARLINE",
+        retentionPolicy={"retentionPeriod": "60"},
+        locationType="dual-region",
+        hierarchicalNamespace={"enabled": True},
+    )
+    found = await surcharges(gcs, document(), bucket, document())
+    assert all(map(found.get, Surcharge))
+    assert "7 days" in found[Surcharge.SOFT_DELETE]
+    plain = document(softDeletePolicy={"retentionDurationSeconds": "0"}, locationType="region")
+    assert await surcharges(gcs, document(), plain, document(), (400, JSON, b"{}")) == {}
+
+
+async def test_googles_objects_reveal_settings_that_the_role_may_not_read():
+    soft_deleted = {"name": "deleted", "softDeleteTime": "2026-01-01T00:00:00.000Z"}
+    kept, denied = document(storageClass="COLDLINE"), (403, JSON, b"{}")
+    found = await surcharges(gcs, kept, denied, document(), document(items=[soft_deleted]))
+    assert {each for each, text in found.items() if text} == {
+        Surcharge.SOFT_DELETE,
+        Surcharge.STORAGE_CLASS,
+    }
+    assert found[Surcharge.FOLDERS] is None
+
+
+def xml(text):
+    return 200, {"Content-Type": "application/xml"}, text.encode()
+
+
+async def test_azures_costly_settings_are_found():
+    policy = "<DeleteRetentionPolicy><Enabled>true</Enabled><Days>7</Days></DeleteRetentionPolicy>"
+    found = await surcharges(
+        azure,
+        (200, {"x-ms-sku-name": "Standard_RAGRS", "x-ms-is-hns-enabled": "true"}, b""),
+        (200, {"x-ms-has-legal-hold": "true"}, b""),
+        xml("<EnumerationResults><Blobs/></EnumerationResults>"),
+        xml(f"<StorageServiceProperties>{policy}</StorageServiceProperties>"),
+        (
+            200,
+            {"x-ms-blob-type": "BlockBlob", "x-ms-version-id": "1", "x-ms-access-tier": "Cool"},
+            b"",
+        ),
+    )
+    assert all(map(found.get, Surcharge))
+
+
+async def test_azures_listing_reveals_soft_delete_without_permission_on_the_account():
+    blob = "<Blob><Name>deleted</Name><Deleted>true</Deleted><Properties><BlobType>BlockBlob</BlobType></Properties></Blob>"
+    listing = xml(f"<EnumerationResults><Blobs>{blob}</Blobs></EnumerationResults>")
+    denied, kept = (403, {}, b""), (200, {"x-ms-blob-type": "BlockBlob"}, b"")
+    found = await surcharges(azure, denied, denied, listing, kept)
+    assert [each for each, text in found.items() if text] == [Surcharge.SOFT_DELETE]
+    assert found[Surcharge.REPLICATION] is None
+
+
+async def s3_surcharges(*answers):
+    with scripted(*answers) as server:
+        options = S3Options(endpoint=server.url, bucket="kafka", access_key="a", secret_key="s")
+        store = S3ObjectStore(options)
+        try:
+            return await store.surcharges("kept", "deleted")
+        finally:
+            await store.close()
+
+
+async def test_s3s_costly_settings_are_found_in_headers_or_rules():
+    versioned = {"x-amz-version-id": "1"}
+    headers = versioned | {
+        "x-amz-storage-class": "STANDARD_IA",
+        "x-amz-object-lock-retain-until-date": "2030-01-01T00:00:00Z",
+        "x-amz-replication-status": "PENDING",
+    }
+    found = await s3_surcharges((200, headers, b""))
+    assert set(found) == set(Surcharge) - {Surcharge.SOFT_DELETE, Surcharge.FOLDERS}
+    found = await s3_surcharges(
+        (200, versioned, b""),
+        xml("<L><Rule><DefaultRetention><Mode>GOVERNANCE</Mode></DefaultRetention></Rule></L>"),
+        xml("<R><Rule><Status>Enabled</Status></Rule></R>"),
+    )
+    assert "default retention" in found[Surcharge.OBJECT_LOCK]
+    assert "rule" in found[Surcharge.REPLICATION]
+    found = await s3_surcharges((200, versioned, b""), (403, {}, b""))
+    assert found[Surcharge.OBJECT_LOCK] is found[Surcharge.REPLICATION] is None
 
 
 @contextmanager

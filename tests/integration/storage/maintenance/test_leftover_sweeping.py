@@ -7,7 +7,7 @@ from pathlib import Path
 
 import builders
 import pytest
-from aquifer_core.errors import ConcurrentUpdateError, DeadlineExceededError
+from aquifer_core.errors import ConcurrentUpdateError, DeadlineExceededError, InternalError
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
@@ -136,6 +136,24 @@ async def test_leftovers_of_failed_copy_are_deleted_by_age(
         assert await sweeper.sweep() == 1, "the mark is as old by this clock"
     assert await keys_of(store) == []
     assert await sweeper.sweep() == 0
+
+
+async def test_an_undeletable_leftover_keeps_no_other(
+    store: ObjectStore, clock: StoreClockAhead
+) -> None:
+    locked, other = sorted(KEYS.of(builders.segment().metadata).log for _ in range(2))
+
+    async def refuse(operation: str, key: str) -> None:
+        if (operation, key) == ("delete", locked):
+            raise InternalError("it is locked")
+
+    for key in (locked, other):
+        await store.put(key, b"bytes")
+    clock.ahead_s = 2 * HOUR_S
+    sweeper = LeftoverSweeper(HookedObjectStore(store, refuse), clock, KEYS, older_than_s=HOUR_S)
+    with pytest.raises(InternalError, match="locked"):
+        await sweeper.sweep()
+    assert [key for key in await keys_of(store) if key.endswith(".log")] == [locked]
 
 
 async def test_a_tombstone_stays_as_long_as_a_copy_may_take(

@@ -13,7 +13,7 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.maintenance.store_check import FOLDER, CheckResult, Outcome, StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
+from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharge, Surcharges, Written
 from fixtures.faulty_s3 import Fault, FaultyS3
 from fixtures.storage.hooked_object_store import HookedObjectStore, HookedUpload
 
@@ -197,6 +197,26 @@ async def test_a_store_that_ignores_conditions_is_usable(
     conditions = ["conditional-put", "conditional-upload", "conditional-replace"]
     assert outcomes(results, Outcome.DEGRADED) == conditions
     assert outcomes(results, Outcome.FAILED) == []
+    await store.close()
+
+
+class Costly(FilesystemObjectStore):
+    """Has soft delete, and does not tell about replication."""
+
+    async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        assert [await self.size_bytes(key) for key in (kept_key, deleted_key)] == [1, None]
+        return {Surcharge.SOFT_DELETE: "objects are kept", Surcharge.REPLICATION: None}
+
+
+async def test_a_costly_setting_is_a_warning_and_an_unreadable_one_is_not_denied(
+    tmp_path: Path, clock: SkewedClock
+) -> None:
+    store = Costly(tmp_path)
+    results = await checked(store, clock, "versioning", "soft-delete", "replication")
+    messages = {each.name: each.message for each in results}
+    assert outcomes(results, Outcome.DEGRADED) == ["soft-delete"]
+    assert "objects are kept" in messages["soft-delete"]
+    assert "not verified" in messages["replication"]
     await store.close()
 
 

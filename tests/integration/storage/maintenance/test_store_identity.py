@@ -29,6 +29,7 @@ from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.wal.keys import WalKeys
 from contract.remote_storage_manager import copied, joined
+from fixtures.faulty_s3 import Fault
 from fixtures.polling import eventually
 from fixtures.storage.linked_storage import linked_services
 from psycopg import AsyncConnection
@@ -60,7 +61,7 @@ async def test_another_bucket_or_prefix_is_refused(services, tmp_path, wrong, fi
     assert services.files() == before
     async with services.storage() as storage:
         await storage.delete_log_segment_data(segment)
-    assert services.files() == [tmp_path / "store/_aquifer/store.json"]
+    assert services.files() == [tmp_path / f"store/_aquifer/{n}.json" for n in ("places", "store")]
 
 
 @pytest.mark.parametrize(
@@ -102,6 +103,78 @@ async def test_a_copy_without_the_newest_wal_file_is_refused(services, tmp_path,
     path.parent.mkdir(parents=True)
     path.touch()
     async with services.storage(folder="new"):
+        pass
+
+
+async def test_a_copy_under_the_same_name_must_be_complete(services, tmp_path):
+    async with services.storage() as storage:
+        await services.tier(storage)
+        await services.tier(storage)
+    original = (tmp_path / "store").rename(tmp_path / "original")
+    shutil.copytree(original, tmp_path / "store")
+    next((tmp_path / "store").rglob("*.log")).unlink()
+    await assert_refused(services, r"incomplete copy .*\.log")
+    shutil.copytree(original, tmp_path / "store", dirs_exist_ok=True)
+    async with services.storage():
+        pass
+
+
+async def test_a_bucket_of_the_same_name_at_another_endpoint_must_be_complete(
+    services, s3_server, bucket, faulty_s3
+):
+    """The proxy stands for a replica of the bucket that has kept the times of its objects."""
+    keys = {"access_key": s3_server.access_key, "secret_key": s3_server.secret_key}
+
+    def at(endpoint):
+        return {"backend": "s3", "s3": {"endpoint": endpoint, "bucket": bucket, **keys}}
+
+    async with services.storage(**at(s3_server.endpoint)) as storage:
+        await services.tier(storage)
+        absent = await services.tier(storage)
+    faulty_s3.fail(fault=Fault(status=404, code="NoSuchKey"), key_part=str(absent.segment_id.id))
+    await assert_refused(services, "incomplete copy", **at(faulty_s3.address))
+    faulty_s3.heal()
+    async with services.storage(**at(faulty_s3.address)):
+        pass
+
+
+@pytest.mark.parametrize("is_upgrade", [False, True])
+async def test_a_lost_object_keeps_neither_the_store_nor_its_copy_from_starting(
+    services, tmp_path, is_upgrade
+):
+    async with services.storage() as storage:
+        await services.tier(storage)
+        await services.tier(storage)
+    services.files(".manifest")[0].unlink()
+    if is_upgrade:
+        (tmp_path / "store/_aquifer/places.json").unlink()
+    async with services.storage():
+        pass
+    shutil.copytree(tmp_path / "store", tmp_path / "new")
+    async with services.storage(folder="new"):
+        pass
+
+
+async def test_an_emptied_store_is_refused_until_it_is_adopted(services, tmp_path):
+    async with services.storage() as storage:
+        await services.tier(storage)
+        await services.tier(storage)
+    for folder in (tmp_path / "store").glob("orders-*"):
+        shutil.rmtree(folder)
+    await assert_refused(services, "none of the newest objects")
+    await services.admin.json("store", "adopt", f"file://{tmp_path}/store/")
+    for _ in range(2):
+        async with services.storage():
+            pass
+
+
+async def test_a_store_that_has_moved_past_an_old_database_is_accepted(services):
+    async with services.storage() as storage:
+        await services.tier(storage)
+        await services.tier(storage)
+    for file in services.files(".log") + services.files(".manifest"):
+        file.rename(file.with_name(f"9{file.name[1:]}"))
+    async with services.storage():
         pass
 
 

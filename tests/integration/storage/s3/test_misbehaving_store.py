@@ -193,3 +193,15 @@ async def test_a_copy_gives_up_in_time_and_leaves_nothing_when_it_can_be_deleted
     faulty_s3.heal()
     await storage.delete_log_segment_data(segment.metadata)
     assert [found.key async for found in store.list_objects("")] == []
+
+
+async def test_a_lost_response_is_not_a_conflict(store: S3ObjectStore, faulty_s3: FaultyS3) -> None:
+    faulty_s3.fail("put_object", fault=Fault(lost=True), times=1)
+    assert await store.create("a", b"first")
+    faulty_s3.fail("put_object", fault=Fault(lost=True), times=1)
+    assert await store.replace("a", b"second", found=b"first")
+    assert not await store.create("a", b"second")
+    for other in (b"sec", b"third!"):
+        faulty_s3.fail("put_object", fault=Fault(lost=True), times=1)
+        assert not await store.create("a", other)
+    assert await store.get("a") == b"second"

@@ -122,19 +122,20 @@ NOT_CONFIRMED = [
 
 
 @pytest.mark.parametrize(("fault", "is_proven"), NOT_CONFIRMED)
-async def test_unconfirmed_conditional_write_is_left_to_caller(
+async def test_unconfirmed_conditional_write_is_read_back(
     patient: S3ObjectStore, faulty_s3: FaultyS3, fault: Fault, is_proven: bool
 ) -> None:
     """It cannot be retried, because the object now exists."""
     if is_proven:
         assert await patient.create("first", b"tells what the store knows")
     faulty_s3.fail("put_object", fault=fault, times=1)
-    assert not await patient.create("key", b"0123456789")
+    assert await patient.create("key", b"0123456789") is Written.YES
+    assert faulty_s3.requests["get_object"] == 1
 
 
 @pytest.mark.parametrize(("fault", "is_proven"), NOT_CONFIRMED)
 @pytest.mark.parametrize("suffix", [".log", ".manifest"])
-async def test_unconfirmed_log_is_rewritten_and_manifest_read_back(
+async def test_unconfirmed_log_or_manifest_is_read_back(
     patient: S3ObjectStore, faulty_s3: FaultyS3, suffix: str, fault: Fault, is_proven: bool
 ) -> None:
     if is_proven:
@@ -145,7 +146,7 @@ async def test_unconfirmed_log_is_rewritten_and_manifest_read_back(
     before = faulty_s3.requests.copy()
     metadata = await copied(storage, segment)
     asked = faulty_s3.requests - before
-    assert asked["put_object"] == (4 if suffix == ".log" else 3)
+    assert asked["put_object"] == 3
     assert asked["get_object"] == 1
     assert await joined(storage.fetch_log_segment(metadata, 0)) == segment.log
 

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import pytest
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_storage.adapters.s3.adaptive_limit import AdaptiveLimit
-from aquifer_storage.adapters.s3.retries import Retries
+from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
+from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
 
 SLOW_DOWN = RemoteStorageUnavailableError("SlowDown")
 STALL_TIMEOUT_S = 20.0
@@ -180,3 +182,31 @@ async def test_close_fails_waiters(limit: AdaptiveLimit, clock: QuickClock) -> N
         await limit.close()
         with pytest.raises(RemoteStorageUnavailableError, match="closed"):
             await waiting
+
+
+async def change(limits, clock, key, error=None):
+    clock.now_s += 1
+    with suppress(RemoteStorageUnavailableError):
+        async with limits.slot("put_object", key):
+            if error is not None:
+                raise error
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_lowered"),
+    [
+        (["a"] * 5, False),
+        (["a", None, "b", None, "a"], False),
+        (["a", "b"], True),
+        ([f"p/{CHECK_FOLDER}{number}" for number in range(5)], False),
+    ],
+    ids=["one key", "successes in between", "two keys in a row", "store check"],
+)
+async def test_only_rejections_of_several_objects_lower_the_limit_of_writes(
+    clock: QuickClock, keys: list[str | None], *, is_lowered: bool
+) -> None:
+    limits = RequestLimits("s3", most=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)
+    for key in keys:
+        await change(limits, clock, key or "other", SLOW_DOWN if key else None)
+    assert (limits.of("put_object").value < 16) is is_lowered
+    await limits.close()

@@ -94,7 +94,8 @@ async def check(session: Session) -> Report:
     """Test the object store for compatibility; exits with 1 if it cannot be used.
 
     Covers read-after-write, ranges, checksums, large requests, long keys, multipart uploads, listings,
-    deletion, conditional writes and clock skew. Writes and deletes a few objects under .aquifer-check/.
+    deletion, conditional writes, clock skew, and settings that multiply the cost of WAL files.
+    Writes and deletes a few objects under .aquifer-check/.
     """
     checks = session.storage.check_store.within(session.options.timeout_s + _SUITE_S)
     results = []
@@ -118,5 +119,5 @@ def _verdict(failed: list[str], degraded: list[str]) -> str:
     if failed:
         return f"the store cannot be used: {', '.join(failed)}"
     if degraded:
-        return f"the store can be used; it lacks {', '.join(degraded)}"
+        return f"the store can be used, with warnings: {', '.join(degraded)}"
     return "the store does everything"

@@ -49,3 +49,11 @@ class GrpcJournalMirror:
                 names=map(mirror_object_to_pb, names[start : start + PAGE_SIZE]),
             )
             await call_unary(self._stub.DeleteMirrorObjects, request)
+
+    async def delete_each(self, names: Sequence[MirrorObject]) -> dict[MirrorObject, str]:
+        """Deletes objects with one call, and returns the cause for each that is left. An older service raises instead."""
+        request = pb.DeleteMirrorObjectsRequest(
+            cluster_id=self._cluster_id, names=map(mirror_object_to_pb, names), allow_partial=True
+        )
+        response = await call_unary(self._stub.DeleteMirrorObjects, request)
+        return {mirror_object_from_pb(each.name): each.cause for each in response.failures}

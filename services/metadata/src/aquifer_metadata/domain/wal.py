@@ -57,3 +57,6 @@ class JournalInspection(Protocol):
 
     def files(self, topic_id: KafkaUuid) -> AsyncIterator[tuple[int, Collection[WalFileId]]]:
         """Partition numbers with the files of their untiered, undeleted batches. Both can repeat."""
+
+    async def newest_files(self) -> list[WalFileId]:
+        """A few files that the journal keeps from being deleted, newest first."""

@@ -12,6 +12,7 @@ from aquifer_rpc import convert
 from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_metadata.domain.remote_store import RemoteStore, RemoteUsage
+from aquifer_metadata.domain.wal import JournalInspection
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
 
 _SAMPLE_BYTES = 3 << 20
@@ -20,8 +21,9 @@ _SAMPLE_BYTES = 3 << 20
 class RemoteStoreServicer(RemoteStoreServiceServicer):
     """Serves a RemoteStore."""
 
-    def __init__(self, store: RemoteStore) -> None:
+    def __init__(self, store: RemoteStore, journal: JournalInspection) -> None:
         self._store = store
+        self._journal = journal
 
     async def GetStoreBinding(
         self, request: pb.GetStoreBindingRequest, context: Context
@@ -59,10 +61,12 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     ) -> pb.SampleSegmentsResponse:
         segments = await self._store.sample_segments()
         cluster_id, wal_files = await self._store.sample_wal_files()
+        coordinated = await self._journal.newest_files() if request.with_coordinated else ()
         return pb.SampleSegmentsResponse(
             segments=first_that_fit(map(convert.segment_metadata_to_pb, segments), _SAMPLE_BYTES),
             cluster_id=cluster_id,
             wal_files=wal_files,
+            coordinated_wal_files=map(str, coordinated),
         )
 
     async def ListStalledDeletions(

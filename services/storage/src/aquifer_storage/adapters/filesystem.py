@@ -24,7 +24,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.request_record import RequestTotals
 from aquifer_storage.adapters.worker_threads import WorkerThreads
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
+from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
 
 _T = TypeVar("_T")
 
@@ -148,9 +148,9 @@ class FilesystemObjectStore:
         """The file system's time, which may be a remote machine's."""
         return await self.request("head_bucket", "", self._probe)
 
-    async def keeps_versions(self, key: str) -> bool:
-        """Whether deleting this object would leave a version of it behind."""
-        return False
+    async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        """A directory has none."""
+        return {}
 
     async def refuses_damage(self, key: str) -> bool:
         """Always true: there is no network transfer to corrupt."""

@@ -3,23 +3,26 @@
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import ExitStack, aclosing
 from functools import partial
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from urllib3 import BaseHTTPResponse
 
 from aquifer_storage.adapters.request_record import RequestRecord, RequestTotals
 from aquifer_storage.adapters.s3.client import read_piece, release
-from aquifer_storage.adapters.s3.errors import PastEndError
+from aquifer_storage.adapters.s3.errors import PastEndError, PreconditionFailedByStoreError
 from aquifer_storage.adapters.s3.hedging import Hedger, ResponseTimer
 from aquifer_storage.adapters.s3.retries import RequestLimits, Retries
 from aquifer_storage.adapters.worker_threads import WorkerThreads
+from aquifer_storage.domain.ports import Written
 from aquifer_storage.domain.store_speed import StoreSpeed
+from aquifer_storage.domain.write.stored_bytes import is_stored
 
 
 class BlockingClient(Protocol):
@@ -34,6 +37,10 @@ class BlockingClient(Protocol):
         ...
 
     def remove(self, key: str) -> None: ...
+
+    def remove_many(self, keys: Sequence[str]) -> Collection[str]:
+        """Delete objects with one request; returns the keys that the store reports as gone."""
+        ...
 
     def close(self) -> None: ...
 
@@ -116,6 +123,16 @@ class HttpObjectStore(ABC, Generic[_C]):
         for key in keys:
             await self._delete(key)
 
+    async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
+        """Implements `domain.ports.BulkStore`."""
+        return await self._attempt(
+            "delete_objects", keys[0], lambda client: client.remove_many(keys)
+        )
+
+    @abstractmethod
+    async def size_bytes(self, key: str) -> int | None:
+        """Size of an object; None if it does not exist."""
+
     async def close(self) -> None:
         """Release threads and connections."""
         await self._limits.close()
@@ -135,18 +152,55 @@ class HttpObjectStore(ABC, Generic[_C]):
         while True:
             credentials = self._credentials()
             try:
-                async with self._limits.of(operation).slot(), self._connections:
-                    with self.totals.record(operation, key, attempt=retries.attempt) as record:
-                        started_s = time.monotonic()
-                        answer = await self._run(operation, key, call)
-                        if operation == "upload_part":
-                            self.speed.uploaded(sent_bytes, time.monotonic() - started_s)
-                        record.sent(sent_bytes)
-                        record.received(len(answer) if isinstance(answer, bytes) else 0)
-                return answer
+                return await self._attempt(operation, key, call, sent_bytes, retries.attempt)
             except RemoteStorageUnavailableError as error:
                 is_resigned = credentials is not self._credentials()
                 await retries.pause(error, is_resigned=is_resigned)
+
+    async def _put_object(self, key: str, data: Buffer, write: Callable[[_C], bool]) -> Written:
+        """Send a write, which returns whether the store has confirmed its checksum.
+
+        If a conditional write took effect and its response was lost, the retry fails its own
+        condition. The object's content tells that from a conflict.
+
+        Raises:
+            PreconditionFailedByStoreError: the condition does not hold because of another write.
+        """
+        attempts = 0
+
+        def counted(client: _C) -> bool:
+            nonlocal attempts
+            attempts += 1
+            return write(client)
+
+        try:
+            is_confirmed = await self.request("put_object", key, counted, len(data))
+        except PreconditionFailedByStoreError:
+            if attempts > 1 and await self._holds(key, data):
+                return Written.YES
+            raise
+        return Written.CONFIRMED if is_confirmed else Written.YES
+
+    async def _holds(self, key: str, data: Buffer) -> bool:
+        return await self.size_bytes(key) == len(data) and await is_stored(self, key, data)
+
+    async def _attempt(
+        self,
+        operation: str,
+        key: str,
+        call: Callable[[_C], _T],
+        sent_bytes: int = 0,
+        attempt: int = 1,
+    ) -> _T:
+        async with self._limits.slot(operation, key), self._connections:
+            with self.totals.record(operation, key, attempt=attempt) as record:
+                started_s = time.monotonic()
+                answer = await self._run(operation, key, call)
+                if operation == "upload_part":
+                    self.speed.uploaded(sent_bytes, time.monotonic() - started_s)
+                record.sent(sent_bytes)
+                record.received(len(answer) if isinstance(answer, bytes) else 0)
+        return answer
 
     async def _delete(self, key: str) -> None:
         try:

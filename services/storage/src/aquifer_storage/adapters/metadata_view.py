@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
@@ -78,10 +79,16 @@ class GrpcMetadataView:
         await call_unary(self._store.AdmitNewCluster, request, deadline_s=_OWNER_DEADLINE_S)
 
     async def sample_wal_files(self) -> list[WalAddress]:
-        """The newest WAL files that a partition pins."""
-        response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
+        """The newest WAL files that are still needed; an older service omits those of coordinated topics."""
+        request = pb.SampleSegmentsRequest(with_coordinated=True)
+        found = await call_unary(self._store.SampleSegments, request)
         return [
-            WalAddress(response.cluster_id, WalFileId.parse(each)) for each in response.wal_files
+            WalAddress(namespace, WalFileId.parse(name))
+            for namespace, names in (
+                (found.cluster_id, found.wal_files),
+                (wal_namespace(found.cluster_id), found.coordinated_wal_files),
+            )
+            for name in names
         ]
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:

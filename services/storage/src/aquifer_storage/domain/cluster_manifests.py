@@ -5,11 +5,14 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.errors import InvalidRequestError
+import structlog
+from aquifer_core.errors import AquiferError, InvalidRequestError
 
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ownership.records import OwnerRecords
 from aquifer_storage.domain.ports import ObjectStore
+
+logger = structlog.get_logger(__name__)
 
 _KEPT: Final = 3
 _NAME: Final = re.compile(r"([\w-]{1,128})/(0[0-8]\d{18})\.json\.gz", re.ASCII)
@@ -40,8 +43,11 @@ class ClusterManifests:
         await self._require_identity()
         await self._objects.create(self._key(cluster_id, sequence), data)
         own = [each for each in await self.stored() if each.cluster_id == cluster_id]
-        if old := own[_KEPT:]:
-            await self._objects.delete([self._key(cluster_id, each.sequence) for each in old])
+        for old in own[_KEPT:]:
+            try:
+                await self._objects.delete([self._key(cluster_id, old.sequence)])
+            except AquiferError as error:  # the new one is written, and the next write tries again
+                logger.warning("cluster_manifest_kept", sequence=old.sequence, error=error.message)
 
     async def get(self, cluster_id: str, sequence: int) -> bytes:
         return await self._objects.get(self._key(cluster_id, sequence))

@@ -1,8 +1,8 @@
 """Object store and key ring interfaces."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Protocol, runtime_checkable
 
 from aquifer_core.formats.batches.checksum import Buffer
@@ -99,7 +99,7 @@ class ObjectStore(Protocol):
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
         """Write a new object; `Written.NOT` if it already exists.
 
-        After a response was lost, that may also mean that this very call has written it.
+        After a lost response, an object that holds exactly these bytes counts as written.
 
         Args:
             sha256: their hex SHA-256 if known, to avoid recomputing it.
@@ -109,8 +109,8 @@ class ObjectStore(Protocol):
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object; `Written.NOT` if it has changed or is missing.
 
-        After a lost response, `Written.NOT` may also mean that this call wrote it. Without
-        conditional writes, the object is checked just before.
+        A lost response is handled as in `create`. Without conditional writes, the object is checked
+        just before.
 
         Args:
             found: the expected current content; must be small.
@@ -170,6 +170,44 @@ class StoreClock(Protocol):
         ...
 
 
+class PromptWriter(Protocol):
+    """Writes objects that a producer waits for."""
+
+    async def create(self, key: str, data: bytes) -> Written:
+        """Like `ObjectStore.create`, but a late request is sent again.
+
+        `Written.NOT` may mean that the other request has written the object. That one may also take
+        effect long after the call.
+        """
+        ...
+
+
+@runtime_checkable
+class BulkStore(Protocol):
+    """A store that deletes up to `bulk_keys` objects with one request."""
+
+    bulk_keys: int
+
+    async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
+        """Make one attempt, and return the keys that the store reports as gone."""
+        ...
+
+
+class Surcharge(Enum):
+    """A setting of a bucket that multiplies the cost of short-lived objects."""
+
+    VERSIONING = auto()
+    SOFT_DELETE = auto()
+    STORAGE_CLASS = auto()
+    OBJECT_LOCK = auto()
+    REPLICATION = auto()
+    FOLDERS = auto()
+
+
+Surcharges = Mapping[Surcharge, str | None]
+"""A description of each setting that is on, and None for each that cannot be read. The others are off."""
+
+
 class TestedStore(StoreClock, Protocol):
     """Store operations that only checks use."""
 
@@ -177,8 +215,8 @@ class TestedStore(StoreClock, Protocol):
         """Keys under a prefix that have an incomplete multipart upload, as far as the store lists them."""
         ...
 
-    async def keeps_versions(self, key: str) -> bool:
-        """Whether deleting this object would leave a version of it behind."""
+    async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        """What the bucket's settings, a new object and one that was just deleted reveal."""
         ...
 
     async def refuses_damage(self, key: str) -> bool:

@@ -19,6 +19,9 @@ class Samples:
         self._values: deque[float] = deque(maxlen=_SAMPLES)
         self._sorted: list[float] | None = None
 
+    def __len__(self) -> int:
+        return len(self._values)
+
     def add(self, value: float) -> None:
         self._values.append(value)
         self._sorted = None

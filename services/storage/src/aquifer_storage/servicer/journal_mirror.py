@@ -14,6 +14,7 @@ from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
 from aquifer_storage.domain.wal.placeholders import read_placeholders
+from aquifer_storage.servicer.deletions import causes
 
 
 class JournalMirrorServicer(JournalMirrorServiceServicer):
@@ -51,8 +52,13 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
         self, request: pb.DeleteMirrorObjectsRequest, context: object
     ) -> pb.DeleteMirrorObjectsResponse:
         names = [mirror_object_from_pb(each) for each in request.names]
-        await self._mirrors.delete(request.cluster_id, names)
-        return pb.DeleteMirrorObjectsResponse()
+        failed = await self._mirrors.delete(request.cluster_id, names)
+        return pb.DeleteMirrorObjectsResponse(
+            failures=(
+                pb.MirrorObjectFailure(name=mirror_object_to_pb(name), cause=cause)
+                for name, cause in causes(failed, is_partial_allowed=request.allow_partial).items()
+            )
+        )
 
     async def ListWalBatches(
         self, request: pb.ListWalBatchesRequest, context: object

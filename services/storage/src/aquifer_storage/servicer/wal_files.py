@@ -16,6 +16,7 @@ from aquifer_rpc.wal_convert import file_to_pb, verified_data
 
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
+from aquifer_storage.servicer.deletions import causes
 
 PUT_WAL_FILE: Final = "/aquifer.storage.v1.WalStorageService/PutWalFile"
 _PIECE_OVERHEAD_BYTES: Final = 512
@@ -109,10 +110,13 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def DeleteWalFiles(
         self, request: pb.DeleteWalFilesRequest, context: object
     ) -> pb.DeleteWalFilesResponse:
-        await self._files.delete(
+        failed = await self._files.delete(
             [_address(request.cluster_id, name) for name in dict.fromkeys(request.names)]
         )
-        return pb.DeleteWalFilesResponse()
+        left = causes(failed, is_partial_allowed=request.allow_partial)
+        return pb.DeleteWalFilesResponse(
+            failures={str(address.file): cause for address, cause in left.items()}
+        )
 
     async def RewrapWalFiles(
         self, request: pb.RewrapWalFilesRequest, context: object

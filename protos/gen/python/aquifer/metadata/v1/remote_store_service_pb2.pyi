@@ -213,12 +213,17 @@ class SampleSegmentsRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    WITH_COORDINATED_FIELD_NUMBER: _builtins.int
+    with_coordinated: _builtins.bool
+    """Also fill in `coordinated_wal_files`, which costs more."""
     def __init__(
         self,
+        *,
+        with_coordinated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["with_coordinated", b"with_coordinated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -233,6 +238,7 @@ class SampleSegmentsResponse(_message.Message):
     SEGMENTS_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     WAL_FILES_FIELD_NUMBER: _builtins.int
+    COORDINATED_WAL_FILES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id of the WAL files."""
     @_builtins.property
@@ -243,16 +249,21 @@ class SampleSegmentsResponse(_message.Message):
     def wal_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of WAL files that the store must have, newest first."""
 
+    @_builtins.property
+    def coordinated_wal_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Likewise for coordinated topics, whose files have a namespace of their own."""
+
     def __init__(
         self,
         *,
         segments: _abc.Iterable[_segment_pb2.RemoteLogSegmentMetadata] | None = ...,
         cluster_id: _builtins.str = ...,
         wal_files: _abc.Iterable[_builtins.str] | None = ...,
+        coordinated_wal_files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "segments", b"segments", "wal_files", b"wal_files"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "coordinated_wal_files", b"coordinated_wal_files", "segments", b"segments", "wal_files", b"wal_files"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/journal_mirror_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\"U\n\x0cMirrorObject\x12\x11\n\twal_epoch\x18\x01 \x01(\x03\x12\r\n\x05shard\x18\x02 \x01(\x05\x12\x0c\n\x04term\x18\x03 \x01(\x03\x12\x15\n\rlast_sequence\x18\x04 \x01(\x03\"l\n\x16PutMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\x0e\n\x06rounds\x18\x03 \x01(\x0c\"\x19\n\x17PutMirrorObjectResponse\".\n\x18ListMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"L\n\x19ListMirrorObjectsResponse\x12/\n\x05names\x18\x01 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\\\n\x16GetMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\")\n\x17GetMirrorObjectResponse\x12\x0e\n\x06rounds\x18\x01 \x01(\x0c\"a\n\x1a\x44\x65leteMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12/\n\x05names\x18\x02 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\x1d\n\x1b\x44\x65leteMirrorObjectsResponse\"9\n\x15ListWalBatchesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"N\n\x16ListWalBatchesResponse\x12\x34\n\x08sections\x18\x01 \x03(\x0b\x32\".aquifer.storage.v1.SectionBatches\"g\n\x0eSectionBatches\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cplaceholders\x18\x02 \x01(\x0c\x32\xc5\x04\n\x14JournalMirrorService\x12j\n\x0fPutMirrorObject\x12*.aquifer.storage.v1.PutMirrorObjectRequest\x1a+.aquifer.storage.v1.PutMirrorObjectResponse\x12r\n\x11ListMirrorObjects\x12,.aquifer.storage.v1.ListMirrorObjectsRequest\x1a-.aquifer.storage.v1.ListMirrorObjectsResponse0\x01\x12j\n\x0fGetMirrorObject\x12*.aquifer.storage.v1.GetMirrorObjectRequest\x1a+.aquifer.storage.v1.GetMirrorObjectResponse\x12v\n\x13\x44\x65leteMirrorObjects\x12..aquifer.storage.v1.DeleteMirrorObjectsRequest\x1a/.aquifer.storage.v1.DeleteMirrorObjectsResponse\x12i\n\x0eListWalBatches\x12).aquifer.storage.v1.ListWalBatchesRequest\x1a*.aquifer.storage.v1.ListWalBatchesResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/journal_mirror_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\"U\n\x0cMirrorObject\x12\x11\n\twal_epoch\x18\x01 \x01(\x03\x12\r\n\x05shard\x18\x02 \x01(\x05\x12\x0c\n\x04term\x18\x03 \x01(\x03\x12\x15\n\rlast_sequence\x18\x04 \x01(\x03\"l\n\x16PutMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\x0e\n\x06rounds\x18\x03 \x01(\x0c\"\x19\n\x17PutMirrorObjectResponse\".\n\x18ListMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"L\n\x19ListMirrorObjectsResponse\x12/\n\x05names\x18\x01 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\"\\\n\x16GetMirrorObjectRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12.\n\x04name\x18\x02 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\")\n\x17GetMirrorObjectResponse\x12\x0e\n\x06rounds\x18\x01 \x01(\x0c\"x\n\x1a\x44\x65leteMirrorObjectsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12/\n\x05names\x18\x02 \x03(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\x15\n\rallow_partial\x18\x03 \x01(\x08\"X\n\x1b\x44\x65leteMirrorObjectsResponse\x12\x39\n\x08\x66\x61ilures\x18\x01 \x03(\x0b\x32\'.aquifer.storage.v1.MirrorObjectFailure\"T\n\x13MirrorObjectFailure\x12.\n\x04name\x18\x01 \x01(\x0b\x32 .aquifer.storage.v1.MirrorObject\x12\r\n\x05\x63\x61use\x18\x02 \x01(\t\"9\n\x15ListWalBatchesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"N\n\x16ListWalBatchesResponse\x12\x34\n\x08sections\x18\x01 \x03(\x0b\x32\".aquifer.storage.v1.SectionBatches\"g\n\x0eSectionBatches\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0cplaceholders\x18\x02 \x01(\x0c\x32\xc5\x04\n\x14JournalMirrorService\x12j\n\x0fPutMirrorObject\x12*.aquifer.storage.v1.PutMirrorObjectRequest\x1a+.aquifer.storage.v1.PutMirrorObjectResponse\x12r\n\x11ListMirrorObjects\x12,.aquifer.storage.v1.ListMirrorObjectsRequest\x1a-.aquifer.storage.v1.ListMirrorObjectsResponse0\x01\x12j\n\x0fGetMirrorObject\x12*.aquifer.storage.v1.GetMirrorObjectRequest\x1a+.aquifer.storage.v1.GetMirrorObjectResponse\x12v\n\x13\x44\x65leteMirrorObjects\x12..aquifer.storage.v1.DeleteMirrorObjectsRequest\x1a/.aquifer.storage.v1.DeleteMirrorObjectsResponse\x12i\n\x0eListWalBatches\x12).aquifer.storage.v1.ListWalBatchesRequest\x1a*.aquifer.storage.v1.ListWalBatchesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,15 +47,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETMIRROROBJECTRESPONSE']._serialized_start=550
   _globals['_GETMIRROROBJECTRESPONSE']._serialized_end=591
   _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_start=593
-  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_end=690
-  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_start=692
-  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_end=721
-  _globals['_LISTWALBATCHESREQUEST']._serialized_start=723
-  _globals['_LISTWALBATCHESREQUEST']._serialized_end=780
-  _globals['_LISTWALBATCHESRESPONSE']._serialized_start=782
-  _globals['_LISTWALBATCHESRESPONSE']._serialized_end=860
-  _globals['_SECTIONBATCHES']._serialized_start=862
-  _globals['_SECTIONBATCHES']._serialized_end=965
-  _globals['_JOURNALMIRRORSERVICE']._serialized_start=968
-  _globals['_JOURNALMIRRORSERVICE']._serialized_end=1549
+  _globals['_DELETEMIRROROBJECTSREQUEST']._serialized_end=713
+  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_start=715
+  _globals['_DELETEMIRROROBJECTSRESPONSE']._serialized_end=803
+  _globals['_MIRROROBJECTFAILURE']._serialized_start=805
+  _globals['_MIRROROBJECTFAILURE']._serialized_end=889
+  _globals['_LISTWALBATCHESREQUEST']._serialized_start=891
+  _globals['_LISTWALBATCHESREQUEST']._serialized_end=948
+  _globals['_LISTWALBATCHESRESPONSE']._serialized_start=950
+  _globals['_LISTWALBATCHESRESPONSE']._serialized_end=1028
+  _globals['_SECTIONBATCHES']._serialized_start=1030
+  _globals['_SECTIONBATCHES']._serialized_end=1133
+  _globals['_JOURNALMIRRORSERVICE']._serialized_start=1136
+  _globals['_JOURNALMIRRORSERVICE']._serialized_end=1717
 # @@protoc_insertion_point(module_scope)

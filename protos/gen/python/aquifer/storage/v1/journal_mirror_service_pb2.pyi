@@ -206,8 +206,11 @@ class DeleteMirrorObjectsRequest(_message.Message):
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     NAMES_FIELD_NUMBER: _builtins.int
+    ALLOW_PARTIAL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
+    allow_partial: _builtins.bool
+    """Report objects that cannot be deleted in the response. Otherwise the call fails with the error of the first."""
     @_builtins.property
     def names(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorObject]:
         """Names."""
@@ -217,10 +220,11 @@ class DeleteMirrorObjectsRequest(_message.Message):
         *,
         cluster_id: _builtins.str = ...,
         names: _abc.Iterable[Global___MirrorObject] | None = ...,
+        allow_partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "names", b"names"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_partial", b"allow_partial", "cluster_id", b"cluster_id", "names", b"names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -228,20 +232,55 @@ Global___DeleteMirrorObjectsRequest: _TypeAlias = DeleteMirrorObjectsRequest  # 
 
 @_typing.final
 class DeleteMirrorObjectsResponse(_message.Message):
-    """The objects no longer exist."""
+    """The objects no longer exist, except for `failures`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    FAILURES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def failures(self) -> _containers.RepeatedCompositeFieldContainer[Global___MirrorObjectFailure]:
+        """The objects that were not deleted."""
+
     def __init__(
         self,
+        *,
+        failures: _abc.Iterable[Global___MirrorObjectFailure] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeleteMirrorObjectsResponse: _TypeAlias = DeleteMirrorObjectsResponse  # noqa: Y015
+
+@_typing.final
+class MirrorObjectFailure(_message.Message):
+    """An object that was not deleted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    cause: _builtins.str
+    """Why."""
+    @_builtins.property
+    def name(self) -> Global___MirrorObject:
+        """Name."""
+
+    def __init__(
+        self,
+        *,
+        name: Global___MirrorObject | None = ...,
+        cause: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MirrorObjectFailure: _TypeAlias = MirrorObjectFailure  # noqa: Y015
 
 @_typing.final
 class ListWalBatchesRequest(_message.Message):

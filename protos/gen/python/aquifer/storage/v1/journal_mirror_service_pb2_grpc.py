@@ -106,7 +106,7 @@ class JournalMirrorServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteMirrorObjects(self, request, context):
-        """Deletes objects.
+        """Deletes objects. One that cannot be deleted does not keep the others.
 
         Errors: only the common ones.
         """

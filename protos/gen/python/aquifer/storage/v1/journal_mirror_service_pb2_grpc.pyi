@@ -57,7 +57,7 @@ class JournalMirrorServiceStub:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
     """
     DeleteMirrorObjects: _grpc.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]
-    """Deletes objects.
+    """Deletes objects. One that cannot be deleted does not keep the others.
 
     Errors: only the common ones.
     """
@@ -99,7 +99,7 @@ class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
     * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
     """
     DeleteMirrorObjects: _aio.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]  # type: ignore[assignment]
-    """Deletes objects.
+    """Deletes objects. One that cannot be deleted does not keep the others.
 
     Errors: only the common ones.
     """
@@ -162,7 +162,7 @@ class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_mirror_service_pb2.DeleteMirrorObjectsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_mirror_service_pb2.DeleteMirrorObjectsResponse, _abc.Awaitable[_journal_mirror_service_pb2.DeleteMirrorObjectsResponse]]:
-        """Deletes objects.
+        """Deletes objects. One that cannot be deleted does not keep the others.
 
         Errors: only the common ones.
         """

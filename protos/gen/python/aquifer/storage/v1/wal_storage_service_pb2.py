@@ -26,13 +26,15 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import wal_pb2 as aquifer_dot_common_dot_v1_dot_wal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/storage/v1/wal_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"a\n\nWalSection\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"c\n\rWalFileHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x08sections\x18\x03 \x03(\x0b\x32\x1e.aquifer.storage.v1.WalSection\"v\n\x11PutWalFileRequest\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x31\n\x06header\x18\x04 \x01(\x0b\x32!.aquifer.storage.v1.WalFileHeader\"\x14\n\x12PutWalFileResponse\"\\\n\x12ReadWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08position\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\"E\n\x13ReadWalFileResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\")\n\x13ScanWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"@\n\x14ScanWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"J\n\x16\x44\x65scribeWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06verify\x18\x03 \x01(\x08\"\x88\x01\n\x17\x44\x65scribeWalFileResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x34\n\x07\x63orrupt\x18\x02 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\":\n\x15\x44\x65leteWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\"\x18\n\x16\x44\x65leteWalFilesResponse\"\'\n\x15RewrapWalFilesRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"+\n\x16RewrapWalFilesResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x32\xf7\x04\n\x11WalStorageService\x12]\n\nPutWalFile\x12%.aquifer.storage.v1.PutWalFileRequest\x1a&.aquifer.storage.v1.PutWalFileResponse(\x01\x12`\n\x0bReadWalFile\x12&.aquifer.storage.v1.ReadWalFileRequest\x1a\'.aquifer.storage.v1.ReadWalFileResponse0\x01\x12\x63\n\x0cScanWalFiles\x12\'.aquifer.storage.v1.ScanWalFilesRequest\x1a(.aquifer.storage.v1.ScanWalFilesResponse0\x01\x12j\n\x0f\x44\x65scribeWalFile\x12*.aquifer.storage.v1.DescribeWalFileRequest\x1a+.aquifer.storage.v1.DescribeWalFileResponse\x12g\n\x0e\x44\x65leteWalFiles\x12).aquifer.storage.v1.DeleteWalFilesRequest\x1a*.aquifer.storage.v1.DeleteWalFilesResponse\x12g\n\x0eRewrapWalFiles\x12).aquifer.storage.v1.RewrapWalFilesRequest\x1a*.aquifer.storage.v1.RewrapWalFilesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/storage/v1/wal_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"a\n\nWalSection\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"c\n\rWalFileHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x08sections\x18\x03 \x03(\x0b\x32\x1e.aquifer.storage.v1.WalSection\"v\n\x11PutWalFileRequest\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x31\n\x06header\x18\x04 \x01(\x0b\x32!.aquifer.storage.v1.WalFileHeader\"\x14\n\x12PutWalFileResponse\"\\\n\x12ReadWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08position\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\"E\n\x13ReadWalFileResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\")\n\x13ScanWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"@\n\x14ScanWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"J\n\x16\x44\x65scribeWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06verify\x18\x03 \x01(\x08\"\x88\x01\n\x17\x44\x65scribeWalFileResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x34\n\x07\x63orrupt\x18\x02 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"Q\n\x15\x44\x65leteWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x15\n\rallow_partial\x18\x03 \x01(\x08\"\x95\x01\n\x16\x44\x65leteWalFilesResponse\x12J\n\x08\x66\x61ilures\x18\x01 \x03(\x0b\x32\x38.aquifer.storage.v1.DeleteWalFilesResponse.FailuresEntry\x1a/\n\rFailuresEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\'\n\x15RewrapWalFilesRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"+\n\x16RewrapWalFilesResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x32\xf7\x04\n\x11WalStorageService\x12]\n\nPutWalFile\x12%.aquifer.storage.v1.PutWalFileRequest\x1a&.aquifer.storage.v1.PutWalFileResponse(\x01\x12`\n\x0bReadWalFile\x12&.aquifer.storage.v1.ReadWalFileRequest\x1a\'.aquifer.storage.v1.ReadWalFileResponse0\x01\x12\x63\n\x0cScanWalFiles\x12\'.aquifer.storage.v1.ScanWalFilesRequest\x1a(.aquifer.storage.v1.ScanWalFilesResponse0\x01\x12j\n\x0f\x44\x65scribeWalFile\x12*.aquifer.storage.v1.DescribeWalFileRequest\x1a+.aquifer.storage.v1.DescribeWalFileResponse\x12g\n\x0e\x44\x65leteWalFiles\x12).aquifer.storage.v1.DeleteWalFilesRequest\x1a*.aquifer.storage.v1.DeleteWalFilesResponse\x12g\n\x0eRewrapWalFiles\x12).aquifer.storage.v1.RewrapWalFilesRequest\x1a*.aquifer.storage.v1.RewrapWalFilesResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.storage.v1.wal_storage_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._loaded_options = None
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_options = b'8\001'
   _globals['_WALSECTION']._serialized_start=132
   _globals['_WALSECTION']._serialized_end=229
   _globals['_WALFILEHEADER']._serialized_start=231
@@ -54,13 +56,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DESCRIBEWALFILERESPONSE']._serialized_start=825
   _globals['_DESCRIBEWALFILERESPONSE']._serialized_end=961
   _globals['_DELETEWALFILESREQUEST']._serialized_start=963
-  _globals['_DELETEWALFILESREQUEST']._serialized_end=1021
-  _globals['_DELETEWALFILESRESPONSE']._serialized_start=1023
-  _globals['_DELETEWALFILESRESPONSE']._serialized_end=1047
-  _globals['_REWRAPWALFILESREQUEST']._serialized_start=1049
-  _globals['_REWRAPWALFILESREQUEST']._serialized_end=1088
-  _globals['_REWRAPWALFILESRESPONSE']._serialized_start=1090
-  _globals['_REWRAPWALFILESRESPONSE']._serialized_end=1133
-  _globals['_WALSTORAGESERVICE']._serialized_start=1136
-  _globals['_WALSTORAGESERVICE']._serialized_end=1767
+  _globals['_DELETEWALFILESREQUEST']._serialized_end=1044
+  _globals['_DELETEWALFILESRESPONSE']._serialized_start=1047
+  _globals['_DELETEWALFILESRESPONSE']._serialized_end=1196
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_start=1149
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_end=1196
+  _globals['_REWRAPWALFILESREQUEST']._serialized_start=1198
+  _globals['_REWRAPWALFILESREQUEST']._serialized_end=1237
+  _globals['_REWRAPWALFILESRESPONSE']._serialized_start=1239
+  _globals['_REWRAPWALFILESRESPONSE']._serialized_end=1282
+  _globals['_WALSTORAGESERVICE']._serialized_start=1285
+  _globals['_WALSTORAGESERVICE']._serialized_end=1916
 # @@protoc_insertion_point(module_scope)

@@ -84,7 +84,7 @@ class WalStorageServiceServicer:
     """
 
     def PutWalFile(self, request_iterator, context):
-        """Writes a file with one conditional PUT. Idempotent.
+        """Writes a file with a conditional PUT, which is sent again if it is late. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): the file exists with other content, or exceeds 256 MiB.
@@ -124,7 +124,7 @@ class WalStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteWalFiles(self, request, context):
-        """Deletes files. Idempotent.
+        """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
 
         Errors: only the common ones.
         """

@@ -41,7 +41,7 @@ class WalStorageServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> WalStorageServiceAsyncStub: ...
     PutWalFile: _grpc.StreamUnaryMultiCallable[_wal_storage_service_pb2.PutWalFileRequest, _wal_storage_service_pb2.PutWalFileResponse]
-    """Writes a file with one conditional PUT. Idempotent.
+    """Writes a file with a conditional PUT, which is sent again if it is late. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): the file exists with other content, or exceeds 256 MiB.
@@ -65,7 +65,7 @@ class WalStorageServiceStub:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
     """
     DeleteWalFiles: _grpc.UnaryUnaryMultiCallable[_wal_storage_service_pb2.DeleteWalFilesRequest, _wal_storage_service_pb2.DeleteWalFilesResponse]
-    """Deletes files. Idempotent.
+    """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
 
     Errors: only the common ones.
     """
@@ -88,7 +88,7 @@ class WalStorageServiceAsyncStub(WalStorageServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutWalFile: _aio.StreamUnaryMultiCallable[_wal_storage_service_pb2.PutWalFileRequest, _wal_storage_service_pb2.PutWalFileResponse]  # type: ignore[assignment]
-    """Writes a file with one conditional PUT. Idempotent.
+    """Writes a file with a conditional PUT, which is sent again if it is late. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): the file exists with other content, or exceeds 256 MiB.
@@ -112,7 +112,7 @@ class WalStorageServiceAsyncStub(WalStorageServiceStub):
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
     """
     DeleteWalFiles: _aio.UnaryUnaryMultiCallable[_wal_storage_service_pb2.DeleteWalFilesRequest, _wal_storage_service_pb2.DeleteWalFilesResponse]  # type: ignore[assignment]
-    """Deletes files. Idempotent.
+    """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
 
     Errors: only the common ones.
     """
@@ -138,7 +138,7 @@ class WalStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_wal_storage_service_pb2.PutWalFileRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_wal_storage_service_pb2.PutWalFileResponse, _abc.Awaitable[_wal_storage_service_pb2.PutWalFileResponse]]:
-        """Writes a file with one conditional PUT. Idempotent.
+        """Writes a file with a conditional PUT, which is sent again if it is late. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): the file exists with other content, or exceeds 256 MiB.
@@ -186,7 +186,7 @@ class WalStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _wal_storage_service_pb2.DeleteWalFilesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_wal_storage_service_pb2.DeleteWalFilesResponse, _abc.Awaitable[_wal_storage_service_pb2.DeleteWalFilesResponse]]:
-        """Deletes files. Idempotent.
+        """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
 
         Errors: only the common ones.
         """

@@ -14,9 +14,10 @@ from azure.core.credentials import AzureNamedKeyCredential, AzureSasCredential
 from azure.core.exceptions import AzureError, ClientAuthenticationError, ResourceExistsError
 from azure.core.pipeline.transport import HttpRequest, RequestsTransport
 from azure.identity import DefaultAzureCredential
-from azure.storage.blob import BlobBlock, ContainerClient
+from azure.storage.blob import BlobBlock, BlobServiceClient
 from requests import Response, Session
 
+from aquifer_storage.adapters.cloud.azure_surcharges import azure_surcharges
 from aquifer_storage.adapters.cloud.client import (
     ABSENT,
     STAMP,
@@ -34,7 +35,7 @@ from aquifer_storage.adapters.cloud.errors import (
 )
 from aquifer_storage.adapters.cloud.options import AzureOptions
 from aquifer_storage.adapters.cloud.session import configure_session
-from aquifer_storage.domain.ports import ObjectInfo
+from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 
 _API_VERSION: Final = "2025-01-05"
 """The library's default is newer than Azurite, and at times than some regions."""
@@ -49,6 +50,7 @@ class AzureClient(CloudClient):
     """
 
     backend = "azure"
+    bulk_keys = 256
     _VERSION_HEADER = "etag"
 
     def __init__(self, options: AzureOptions) -> None:
@@ -62,7 +64,8 @@ class AzureClient(CloudClient):
             "connection_timeout": options.connect_timeout_s,
             "read_timeout": options.read_timeout_s,
         }
-        self._library = self._container(options)
+        self._account = self._connect(options)
+        self._library = self._account.get_container_client(options.container)
 
     def write(
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
@@ -95,7 +98,16 @@ class AzureClient(CloudClient):
         return ObjectHead(size_bytes=found.size, is_stamped=is_stamped)
 
     def remove(self, key: str) -> None:
+        """Fails for a blob with snapshots, which are not ours to delete."""
         self._library.delete_blob(key)
+
+    def remove_many(self, keys: Sequence[str]) -> list[str]:
+        answers = self._library.delete_blobs(*keys, raise_on_any_failure=False)
+        return [
+            key
+            for key, answer in zip(keys, answers, strict=True)
+            if answer.status_code == 202 or answer.headers.get("x-ms-error-code") == "BlobNotFound"
+        ]
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         pages: Any = self._library.list_blobs(prefix or None, results_per_page=size).by_page(token)
@@ -109,8 +121,8 @@ class AzureClient(CloudClient):
         ]
         return ObjectsPage(objects=objects, next_token=pages.continuation_token)
 
-    def keeps_versions(self, key: str) -> bool:
-        return bool(self._library.get_blob_client(key).get_blob_properties().version_id)
+    def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        return azure_surcharges(self._account, self._library, kept_key, deleted_key)
 
     def check(self) -> None:
         """Creates the container if configured to."""
@@ -149,7 +161,7 @@ class AzureClient(CloudClient):
         response: Response = answer.internal_response
         return response
 
-    def _container(self, options: AzureOptions) -> ContainerClient:
+    def _connect(self, options: AzureOptions) -> BlobServiceClient:
         common: dict[str, Any] = {
             "api_version": _API_VERSION,
             "max_single_put_size": _MAX_SINGLE_PUT_BYTES,
@@ -160,10 +172,10 @@ class AzureClient(CloudClient):
         }
         if not options.connection_string:
             url = options.endpoint or f"https://{options.account}.blob.core.windows.net"
-            return ContainerClient(url, options.container, self._credential(options), **common)
+            return BlobServiceClient(url, self._credential(options), **common)
         try:
-            return ContainerClient.from_connection_string(
-                options.connection_string.strip(), options.container, **common
+            return BlobServiceClient.from_connection_string(
+                options.connection_string.strip(), **common
             )
         except ValueError:
             raise InvalidConfigurationError(

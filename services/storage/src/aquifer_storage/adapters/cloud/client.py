@@ -1,7 +1,7 @@
 """What the store needs from a cloud's library."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, ClassVar, Final
@@ -15,7 +15,7 @@ from aquifer_storage.adapters.cloud.options import CloudOptions
 from aquifer_storage.adapters.s3.client import release, unasked
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
-from aquifer_storage.domain.ports import ObjectInfo
+from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 
 if TYPE_CHECKING:
     from requests import Response
@@ -50,6 +50,8 @@ class CloudClient(ABC):
     """
 
     backend: ClassVar[str]
+    bulk_keys: ClassVar[int]
+    """The most keys that `remove_many` takes."""
     _VERSION_HEADER: ClassVar[str]
 
     def __init__(self, options: CloudOptions) -> None:
@@ -81,12 +83,16 @@ class CloudClient(ABC):
     def remove(self, key: str) -> None: ...
 
     @abstractmethod
+    def remove_many(self, keys: Sequence[str]) -> Collection[str]:
+        """Delete objects with one request; returns the keys that the store reports as gone."""
+
+    @abstractmethod
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         """List up to `size` objects, from the start or from a page's token."""
 
     @abstractmethod
-    def keeps_versions(self, key: str) -> bool:
-        """Whether deleting this object would leave a version of it behind."""
+    def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        """See `domain.ports.TestedStore`."""
 
     @abstractmethod
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:

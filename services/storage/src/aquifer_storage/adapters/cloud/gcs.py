@@ -36,10 +36,12 @@ from aquifer_storage.adapters.cloud.errors import (
     translated,
     unavailable,
 )
+from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_surcharges
+from aquifer_storage.adapters.cloud.gcs_tokens import RenewedToken
 from aquifer_storage.adapters.cloud.options import GcsOptions
 from aquifer_storage.adapters.cloud.session import configure_session
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
-from aquifer_storage.domain.ports import ObjectInfo
+from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 
 _ENDPOINT: Final = "https://storage.googleapis.com"
 _SCOPES: Final = ("https://www.googleapis.com/auth/devstorage.read_write",)
@@ -55,6 +57,7 @@ class GcsClient(CloudClient):
     """
 
     backend = "gcs"
+    bulk_keys = 100
     _VERSION_HEADER = "x-goog-generation"
 
     def __init__(self, options: GcsOptions) -> None:
@@ -79,6 +82,8 @@ class GcsClient(CloudClient):
                 f" AQUIFER_STORAGE_GCS__CREDENTIALS_FILE: {' '.join(str(error).split())}"
             ) from None
         configure_session(self._session, options)
+        self._token = RenewedToken(credentials)
+        self._session.credentials = self._token
         self._bucket = self._library.bucket(options.bucket)
 
     def write(
@@ -131,6 +136,18 @@ class GcsClient(CloudClient):
     def remove(self, key: str) -> None:
         self._bucket.delete_blob(key, **self._once)
 
+    def remove_many(self, keys: Sequence[str]) -> list[str]:
+        with self._library.batch(raise_exception=False) as batch:  # of this thread only
+            for key in keys:
+                self.remove(key)
+        # The library has no public way to read a batch's responses.
+        return [
+            key
+            for key, answer in zip(keys, batch._responses, strict=True)
+            if answer.status_code in (200, 204)
+            or (answer.status_code == 404 and "No such object" in answer.text)
+        ]
+
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         listing = self._library.list_blobs(
             self._bucket,
@@ -150,17 +167,8 @@ class GcsClient(CloudClient):
         ]
         return ObjectsPage(objects=objects, next_token=listing.next_page_token)
 
-    def keeps_versions(self, key: str) -> bool:
-        """Tries it on another object, since the roles for objects may not read the bucket's settings."""
-        trial = f"{key}-deleted"
-        self.write(trial, b"")
-        self.remove(trial)
-        kept = list(
-            self._library.list_blobs(self._bucket, prefix=trial, versions=True, **self._once)
-        )
-        for version in kept:
-            version.delete(**self._once)
-        return bool(kept)
+    def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        return gcs_surcharges(self._bucket, kept_key, deleted_key, self._once)
 
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
         """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""
@@ -177,6 +185,7 @@ class GcsClient(CloudClient):
         return RemoteResourceNotFoundError(f"{what}: the object does not exist")
 
     def close(self) -> None:
+        self._token.close()
         self._session.close()
 
     def _download(self, key: str, byte_range: str | None) -> Response:

@@ -12,7 +12,7 @@ from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.uploads import CloudUploads
 from aquifer_storage.adapters.http_store import HttpObjectStore
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
+from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
 
 PAGE_OBJECTS: Final = 1000
 
@@ -41,7 +41,7 @@ def cloud_client(options: GcsOptions | AzureOptions) -> CloudClient:
 
 
 class CloudObjectStore(HttpObjectStore[CloudClient]):
-    """Implements `domain.ports.ObjectStore` and `TestedStore`. The store verifies the checksum of every write."""
+    """Implements `domain.ports.ObjectStore`, `BulkStore` and `TestedStore`. The store verifies the checksum of every write."""
 
     def __init__(self, options: GcsOptions | AzureOptions, *, clock: Clock | None = None) -> None:
         client = cloud_client(options)
@@ -54,6 +54,7 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
             clock=clock,
         )
         self.backend = client.backend
+        self.bulk_keys = client.bulk_keys
         self._uploads = CloudUploads(self, options.key_prefix)
 
     async def put(self, key: str, data: Buffer) -> Written:
@@ -109,20 +110,20 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
     async def store_time_ms(self) -> int | None:
         return await self.request("head_bucket", "", lambda client: client.time_ms())
 
-    async def keeps_versions(self, key: str) -> bool:
-        return await self.request("head_object", key, lambda client: client.keeps_versions(key))
+    async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        return await self.request(
+            "head_object", kept_key, lambda client: client.surcharges(kept_key, deleted_key)
+        )
 
     async def refuses_damage(self, key: str) -> bool:
         return await self.request("put_object", key, lambda client: client.refuses_damage(key))
 
     async def _write(self, key: str, data: Buffer, instead_of: str | None) -> Written:
-        await self.request(
-            "put_object",
-            key,
-            lambda client: client.write(key, data, instead_of=instead_of),
-            len(data),
-        )
-        return Written.CONFIRMED
+        def write(client: CloudClient) -> bool:
+            client.write(key, data, instead_of=instead_of)
+            return True
+
+        return await self._put_object(key, data, write)
 
     async def _head(self, key: str) -> ObjectHead | None:
         try:

@@ -50,6 +50,9 @@ class AdaptiveLimit:
     rejection the next one waits `0.1 s / limit`: a store that refuses everything is asked less than once a
     second, and is found again when it recovers.
 
+    A store also rejects changes of a single object, for example more than one a second. So a request that
+    names its key lowers the limit only if another key was rejected too, with no success in between.
+
     Waiters fail only if no request has succeeded for `stall_timeout_s`.
     """
 
@@ -66,11 +69,13 @@ class AdaptiveLimit:
         self._waiting: deque[tuple[asyncio.Future[None], float]] = deque()
         self._lowered_s = float("-inf")
         self._succeeded_s = float("-inf")
+        self._rejected_key: str | None = None
+        self._is_rejecting_all = False
         self._pauses = TaskOwner()
         _LIMITS.add(self)
 
     @asynccontextmanager
-    async def slot(self) -> AsyncIterator[None]:
+    async def slot(self, key: str | None = None) -> AsyncIterator[None]:
         """Hold a permit for one request; its outcome adjusts the limit.
 
         Raises:
@@ -84,7 +89,10 @@ class AdaptiveLimit:
             self._release()  # a credentials or bucket error is not a sign of load
             raise
         except RemoteStorageUnavailableError as error:
-            self._refused(began_s, error)
+            if self._is_load(key):
+                self._refused(began_s, error)
+            else:
+                self._release()
             raise
         except AquiferError:
             self._succeeded()  # it was a response
@@ -133,7 +141,13 @@ class AdaptiveLimit:
                 self._in_use += 1
                 waiter.set_result(None)
 
+    def _is_load(self, key: str | None) -> bool:
+        self._is_rejecting_all |= key is None or self._rejected_key not in (None, key)
+        self._rejected_key = key
+        return self._is_rejecting_all
+
     def _succeeded(self) -> None:
+        self._rejected_key, self._is_rejecting_all = None, False
         self._succeeded_s = self._clock.monotonic_s()
         more = self.value * 2 if self.value < 1 else self.value + 1 / self.value
         self.value = min(float(self._most), more)

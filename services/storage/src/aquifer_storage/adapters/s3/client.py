@@ -1,6 +1,6 @@
 """Blocking requests to an S3 bucket, and their options."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from itertools import islice
@@ -27,9 +27,11 @@ from aquifer_storage.adapters.s3.endpoint import check_bucket, checked_address, 
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
+from aquifer_storage.adapters.s3.surcharges import s3_surcharges
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
+from aquifer_storage.domain.ports import Surcharges
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
@@ -273,12 +275,17 @@ class S3Client(CheckedWrites):
         headers = self._head(key).headers
         return all(headers.get(name) == value for name, value in STAMP.items())
 
-    def is_versioned(self, key: str) -> bool:
-        """Whether an object has a version id. Unlike GetBucketVersioning, this needs no extra permission."""
-        return self._head(key).headers.get("x-amz-version-id", "null") != "null"
+    def surcharges(self, key: str) -> Surcharges:
+        """The costly settings of the bucket, given a new object."""
+        return s3_surcharges(self, self._head(key).headers)
 
     def remove(self, key: str) -> None:
         self.remove_object(self.bucket, self.stored_key(key))
+
+    def remove_many(self, keys: Sequence[str]) -> list[str]:
+        """Delete objects with one request; returns the keys that the store reports as gone."""
+        names = {self.stored_key(key): key for key in keys}
+        return [names[name] for name in self.delete_objects(names) if name in names]
 
     def list_page(
         self, prefix: str, start_after: str, page_objects: int = PAGE_OBJECTS

@@ -1,4 +1,4 @@
-"""Hedged requests: a GET whose response is late is sent again, and the first result is used."""
+"""Hedged requests: a request whose response is late is sent again, and the first result is used."""
 
 import asyncio
 import time
@@ -13,7 +13,7 @@ from aquifer_storage.domain.store_speed import Samples
 
 _T = TypeVar("_T")
 
-_MIN_DELAY_S: Final = 0.05
+MIN_DELAY_S: Final = 0.05
 _MAX_TOKENS: Final = 10.0
 
 
@@ -43,10 +43,12 @@ class Hedger:
     whole receives little extra load.
     """
 
-    def __init__(self, latency_s: Samples, ratio: float) -> None:
+    _EVENT = "hedged GET"
+
+    def __init__(self, latency_s: Samples, ratio: float, *, tokens: float = 0.0) -> None:
         self._latency_s = latency_s
         self._ratio = ratio
-        self._tokens = 0.0
+        self._tokens = tokens
         self._losers: set[asyncio.Task[object]] = set()
 
     async def run(
@@ -63,7 +65,7 @@ class Hedger:
         try:
             if await self._is_late(tasks[0], timer) and self._tokens >= 1:
                 self._tokens -= 1
-                trace.get_current_span().add_event("hedged GET")
+                trace.get_current_span().add_event(self._EVENT)
                 tasks.append(asyncio.create_task(self._timed(request, ResponseTimer())))
             while True:
                 first = next((task for task in tasks if task.done()), None)
@@ -92,9 +94,12 @@ class Hedger:
             self._latency_s.add(timer.latency_s)
         return result
 
-    async def _is_late(self, task: asyncio.Task[_T], timer: ResponseTimer) -> bool:
+    def _delay_s(self) -> float:
         quantile = self._latency_s.quantile
-        delay_s = max(_MIN_DELAY_S, 2 * quantile(0.5), quantile(0.95))
+        return max(MIN_DELAY_S, 2 * quantile(0.5), quantile(0.95))
+
+    async def _is_late(self, task: asyncio.Task[_T], timer: ResponseTimer) -> bool:
+        delay_s = self._delay_s()
         while not task.done() and timer.latency_s is None:
             left_s = delay_s - timer.waited_s
             if left_s <= 0:

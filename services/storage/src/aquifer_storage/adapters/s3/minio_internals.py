@@ -4,6 +4,7 @@ minio has no public way to send single multipart requests, conditional headers o
 """
 
 import hashlib
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Final, cast
 
@@ -12,6 +13,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from minio import Minio
 from minio.credentials.credentials import Credentials
 from minio.datatypes import ListMultipartUploadsResult
+from minio.deleteobjects import DeleteObject
 from minio.error import InvalidResponseError, S3Error
 from minio.helpers import DictType
 from urllib3 import BaseHTTPResponse
@@ -69,6 +71,11 @@ class BucketRequests(Minio):
 
     def abort_upload(self, key: str, upload_id: str) -> None:
         self._abort_multipart_upload(self.bucket, self.stored_key(key), upload_id)
+
+    def delete_objects(self, names: Iterable[str]) -> list[str]:
+        """Delete objects by their names in the bucket; returns those that the response lists as deleted."""
+        result = self._delete_objects(self.bucket, [DeleteObject(name) for name in names])
+        return [each.name for each in result.object_list]
 
     def list_uploads(self, prefix: str, after_key: str, limit: int) -> ListMultipartUploadsResult:
         """List one page of incomplete multipart uploads."""

@@ -1,5 +1,6 @@
 """Retries and concurrency limits of S3 requests."""
 
+from contextlib import AbstractAsyncContextManager
 from typing import Final
 
 from aquifer_core.errors import RemoteStorageUnavailableError
@@ -8,15 +9,18 @@ from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_storage.adapters.s3.adaptive_limit import AdaptiveLimit
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
+from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
 
 _BACKOFF: Final = Backoff.between(0.2, 5.0, jitter=1.0)
 
 _KINDS: Final = {
     "get": ("get_object", "head_object", "head_bucket"),
     "put": ("put_object", "create_upload", "upload_part", "complete_upload"),
-    "delete": ("delete_object", "abort_upload"),
+    "delete": ("delete_object", "delete_objects", "abort_upload"),
     "list": ("list_objects", "list_uploads"),
+    "check": (),
 }
+_CHANGES_OF_ONE_OBJECT: Final = ("put_object", "delete_object")
 
 
 class Retries:
@@ -60,7 +64,7 @@ class Retries:
 
 
 class RequestLimits:
-    """The limits of a store, one for each kind of operation: get, put, delete, list."""
+    """The limits of a store, one for each kind of operation: get, put, delete, list, and the requests of store checks."""
 
     def __init__(self, store: str, *, most: int, stall_timeout_s: float, clock: Clock) -> None:
         self._limits = {
@@ -76,6 +80,11 @@ class RequestLimits:
     def of(self, operation: str) -> AdaptiveLimit:
         """Return the limit of an operation."""
         return self._of[operation]
+
+    def slot(self, operation: str, key: str) -> AbstractAsyncContextManager[None]:
+        """Hold a permit for one request."""
+        limit = self._limits["check"] if CHECK_FOLDER in key else self.of(operation)
+        return limit.slot(key if operation in _CHANGES_OF_ONE_OBJECT else None)
 
     async def close(self) -> None:
         """Fail the waiting requests."""

@@ -20,7 +20,7 @@ from aquifer_storage.adapters.s3.errors import (
     translated,
 )
 from aquifer_storage.adapters.s3.uploads import S3Upload, upload_keys
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Written
+from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
 
 logger = structlog.get_logger(__name__)
 
@@ -28,12 +28,11 @@ _T = TypeVar("_T")
 
 
 class S3ObjectStore(HttpObjectStore[S3Client]):
-    """Objects in one bucket; implements `domain.ports.ObjectStore`.
-
-    Deletes one by one: batches are refused by some stores, and a segment has three objects.
-    """
+    """Objects in one bucket; implements `domain.ports.ObjectStore` and `BulkStore`."""
 
     backend: Final = "s3"
+    bulk_keys = 100
+    """S3 takes 1,000, but some stores delete the keys of a request one after the other."""
 
     def __init__(self, options: S3Options, *, clock: Clock | None = None) -> None:
         super().__init__(
@@ -55,15 +54,13 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         """Write an object unless it exists. Without conditional writes, check first."""
         if self._knows_conditions:
             try:
-                is_confirmed = await self.request(
-                    "put_object", key, lambda client: client.create(key, data, sha256), len(data)
+                return await self._put_object(
+                    key, data, lambda client: client.create(key, data, sha256)
                 )
             except PreconditionFailedByStoreError:
                 return Written.NOT
             except UnsupportedByStoreError as error:
                 logger.warning("object_store_has_no_conditional_writes", error=error.message)
-            else:
-                return Written.CONFIRMED if is_confirmed else Written.YES
         if await self.size_bytes(key) is not None:
             return Written.NOT
         written = await self.put(key, data)
@@ -174,9 +171,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         """The store's time, at one-second resolution; None if not reported."""
         return await self.request("head_bucket", "", lambda client: client.time_ms())
 
-    async def keeps_versions(self, key: str) -> bool:
-        """Whether deleting this object would leave a version of it behind."""
-        return await self.request("head_object", key, lambda client: client.is_versioned(key))
+    async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        """Implements `domain.ports.TestedStore`."""
+        return await self.request(
+            "head_object", kept_key, lambda client: client.surcharges(kept_key)
+        )
 
     async def refuses_damage(self, key: str) -> bool:
         """Whether the store detects a corrupt body."""
@@ -186,10 +185,9 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         )
 
     async def _put(self, key: str, data: Buffer, etag: str | None) -> Written:
-        is_confirmed = await self.request(
-            "put_object", key, lambda client: client.put(key, data, instead_of=etag), len(data)
+        return await self._put_object(
+            key, data, lambda client: client.put(key, data, instead_of=etag)
         )
-        return Written.CONFIRMED if is_confirmed else Written.YES
 
     async def _get_with_etag(self, key: str) -> tuple[bytes, str | None]:
         return await self.request("get_object", key, lambda client: client.get_with_etag(key))

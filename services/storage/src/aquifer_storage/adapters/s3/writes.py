@@ -105,7 +105,7 @@ class CheckedWrites(BucketRequests):
         if confirmed is None:
             self._forget_crc32c()
         if confirmed is not None or is_proven:
-            # A retry fails its condition, and the caller verifies the object.
+            # A retry fails its condition, and the object is then read back.
             raise _other_checksum(key, data, confirmed, checksum)
         return False
 

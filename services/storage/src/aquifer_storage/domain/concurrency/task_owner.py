@@ -2,28 +2,31 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+_T = TypeVar("_T")
 
 
 class TaskOwner:
     """Holds references to running tasks, and cancels them on close."""
 
     def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     def __len__(self) -> int:
         return len(self._tasks)
 
     def start(
-        self, work: Coroutine[None, None, None], if_cancelled: Callable[[], None] | None = None
-    ) -> asyncio.Task[None]:
-        """Begin work; it must not raise anything but cancellation.
+        self, work: Coroutine[None, None, _T], if_cancelled: Callable[[], None] | None = None
+    ) -> asyncio.Task[_T]:
+        """Begin work; unless the caller takes its result, it must not raise anything but cancellation.
 
         Args:
             if_cancelled: called on cancellation, even if the task never started and so ran no
                 cleanup.
         """
 
-        def ended(task: asyncio.Task[None]) -> None:
+        def ended(task: asyncio.Task[_T]) -> None:
             self._tasks.discard(task)
             if task.cancelled() and if_cancelled is not None:
                 if_cancelled()

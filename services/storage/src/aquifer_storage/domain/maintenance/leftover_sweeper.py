@@ -12,7 +12,12 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
-from aquifer_core.errors import CorruptSegmentError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptSegmentError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
@@ -75,7 +80,8 @@ class LeftoverSweeper:
         """Sweep once; returns how many listed objects were deleted. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: the store does not respond; the next sweep starts over.
+            RemoteStorageUnavailableError: the store does not respond; the next sweep starts over. A failed
+                deletion is raised after the others were tried.
         """
         now_ms = await self._store_clock.store_time_ms()
         if now_ms is None:
@@ -84,16 +90,22 @@ class LeftoverSweeper:
         newest_ms = now_ms - int(self._older_than_s * 1000)
         swept = unproven = 0
         examples: list[str] = []
+        failure: AquiferError | None = None
         async for group in self._groups():
             if group.newest_ms >= newest_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
                 continue
-            if await self._is_ours(group):
-                swept += await self._sweep(group)
-            else:
+            if not await self._is_ours(group):
                 unproven += len(group.found)
                 examples = (examples + group.found)[:_LOGGED_EXAMPLES]
+                continue
+            try:
+                swept += await self._sweep(group)
+            except AquiferError as error:
+                failure = error
         if unproven:
             logger.warning("unproven_objects_kept", objects=unproven, examples=examples)
+        if failure is not None:
+            raise failure
         return swept
 
     async def _is_ours(self, group: _Group) -> bool:

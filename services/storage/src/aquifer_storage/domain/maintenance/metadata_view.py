@@ -38,7 +38,7 @@ class MetadataView(Protocol):
         ...
 
     async def sample_wal_files(self) -> list[WalAddress]:
-        """The newest WAL files that a partition pins."""
+        """The newest WAL files that are still needed, of both kinds of diskless topics."""
         ...
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:

@@ -3,7 +3,7 @@
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 from uuid import uuid4
@@ -11,7 +11,7 @@ from uuid import uuid4
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
 
-from aquifer_storage.domain.ports import ObjectStore, TestedStore
+from aquifer_storage.domain.ports import ObjectStore, Surcharges, TestedStore
 
 FOLDER: Final = ".aquifer-check/"
 """Key prefix of test objects, after the store's prefix."""
@@ -58,6 +58,7 @@ class CheckContext:
         all_checks: key prefix shared by all runs.
         folder: key prefix of this run.
         largest_body_bytes: the most that a copy sends in one request.
+        surcharges: shared by the checks of a run; empty until one has read them.
     """
 
     objects: ObjectStore
@@ -66,6 +67,7 @@ class CheckContext:
     all_checks: str
     folder: str
     largest_body_bytes: int = _LARGEST_BODY_BYTES
+    surcharges: list[Surcharges] = field(default_factory=list)
 
     @property
     def key_prefix(self) -> str:
@@ -121,24 +123,27 @@ class StoreCheck:
         """Run the checks; a failing store is a result, not an error. Safe to run concurrently with anything."""
         run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
         total = len(self._checks) + 2
-        reached = await self._check(Check(name="reachable", run=_reachable), run, 1, total)
+        context = CheckContext(
+            self._objects, self._tested, self._clock, self._prefix, run, self._largest_body_bytes
+        )
+        reached = await self._check(Check(name="reachable", run=_reachable), context, 1, total)
         yield reached
         if reached.outcome is not Outcome.OK:
             return
         is_over = False
         try:
             for number, check in enumerate(self._checks, start=2):
-                yield await self._check(check, f"{run}{check.name}/", number, total)
+                own = replace(context, folder=f"{run}{check.name}/")
+                yield await self._check(check, own, number, total)
             is_over = True
         finally:
             if not is_over:
-                await self._check(_CLEAN_UP, run, total, total)
-        yield await self._check(_CLEAN_UP, run, total, total)
+                await self._check(_CLEAN_UP, context, total, total)
+        yield await self._check(_CLEAN_UP, context, total, total)
 
-    async def _check(self, check: Check, folder: str, number: int, total: int) -> CheckResult:
-        context = CheckContext(
-            self._objects, self._tested, self._clock, self._prefix, folder, self._largest_body_bytes
-        )
+    async def _check(
+        self, check: Check, context: CheckContext, number: int, total: int
+    ) -> CheckResult:
         deadline_s = check.deadlines * self._deadline_s
         began_s = self._clock.monotonic_s()
         outcome = Outcome.OK

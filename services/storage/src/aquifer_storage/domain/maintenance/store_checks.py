@@ -7,6 +7,7 @@ from typing import Final
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 
+from aquifer_storage.domain.maintenance.cost_checks import COST_CHECKS
 from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.ports import PagedStore
@@ -172,7 +173,9 @@ async def _multipart(context: CheckContext) -> str:
             await context.objects.size_bytes(key) is None,
             "parts are visible before the upload completes",
         )
-        _expect(await upload.complete(), "a new upload is refused as existing")
+        # After a lost response, the completion finds its own object.
+        is_made = await upload.complete() or await context.objects.size_bytes(key) is not None
+        _expect(is_made, "a new upload is refused as existing")
     except BaseException:
         await upload.abort()
         raise
@@ -201,7 +204,7 @@ async def _upload_listing(context: CheckContext) -> str:
         found = await context.objects.abort_uploads(key)
     finally:
         await upload.abort()
-    _expect(found == 1, f"{found} unfinished uploads were found instead of 1")
+    _expect(found > 0, "0 unfinished uploads were found instead of 1")
     return "unfinished uploads are listed"
 
 
@@ -320,13 +323,6 @@ async def _deletion(context: CheckContext) -> str:
     return "deleting single objects works and is idempotent"
 
 
-async def _versioning(context: CheckContext) -> str:
-    key = context.key("o")
-    await context.objects.put(key, b"1")
-    _expect(not await context.tested.keeps_versions(key), "the bucket has versioning enabled")
-    return "deleting an object frees its space"
-
-
 async def _clock(context: CheckContext) -> str:
     before_ms = context.clock.now_ms()
     store_ms = await context.tested.store_time_ms()
@@ -417,11 +413,7 @@ STORE_CHECKS: Final = (
         run=_deletion,
         on_failure="deleting a segment cannot finish: let the credentials delete objects and, on S3, list multipart uploads",
     ),
-    Check(
-        name="versioning",
-        run=_versioning,
-        without="retention frees no space unless a lifecycle rule expires noncurrent versions and delete markers",
-    ),
+    *COST_CHECKS,
     Check(
         name="clock",
         run=_clock,

@@ -2,7 +2,7 @@
 
 In the wrong store every deletion "succeeds" while the real objects stay, and copies split a log over two places. So a marker object holds
 an id, which metadata records. The id travels with a copy of the bucket. Metadata chooses it, so replicas that start together write the same
-marker even to a store without conditional writes.
+marker even to a store without conditional writes. The contents are sampled at every start, since a copy may be incomplete.
 """
 
 import asyncio
@@ -13,19 +13,20 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_core.errors import (
+    AquiferError,
     CorruptSegmentError,
     ErrorReason,
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.ids import RemoteLogSegmentId
 
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError, MetadataView
+from aquifer_storage.domain.maintenance.store_places import MAX_PLACES, Places, StorePlaces
+from aquifer_storage.domain.maintenance.store_sample import StoreSampler
 from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER, ObjectKeys
 from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ports import ObjectStore
-from aquifer_storage.domain.wal.keys import WalKeys
 
 logger = structlog.get_logger(__name__)
 
@@ -47,9 +48,13 @@ class StoreIdentity:
         metadata: MetadataView,
         location: str,
         *,
+        address: str = "",
         owner: ClusterOwner | None = None,
         read_only: bool = False,
     ) -> None:
+        """`address` tells stores with the same `location` apart, as far as the settings can."""
+        self._places = StorePlaces(objects, keys.prefix, address)
+        self._sampler = StoreSampler(objects, keys, metadata)
         self.owner = owner
         self._read_only = read_only
         self._objects = objects
@@ -116,53 +121,65 @@ class StoreIdentity:
         if store_id is None and self._read_only:
             return None
         # Only a starting process records a move: one still running on the old copy must not undo it.
-        if bound is None or not bound.store_id or not self._has_result or self.mismatch:
-            binding = StoreBinding(
-                store_id=store_id or await self._create_id(bound), location=self._location
-            )
-            if binding != bound:
-                await self._metadata.bind(binding, bound)
-                logger.info("store_bound", store_id=binding.store_id, location=binding.location)
+        is_starting = (
+            bound is None or not bound.store_id or not self._has_result or bool(self.mismatch)
+        )
+        store_id = store_id or await self._create_id(bound)
+        is_elsewhere = bound is not None and bound.location != self._location
+        if (is_starting or is_elsewhere) and (cause := await self._incompleteness(bound)):
+            return self._explain(cause)
+        binding = StoreBinding(store_id=store_id, location=self._location)
+        if is_starting and binding != bound:
+            await self._metadata.bind(binding, bound)
+            logger.info("store_bound", store_id=binding.store_id, location=binding.location)
         return None
 
     async def _refusal(self, bound: StoreBinding | None, store_id: str | None) -> str | None:
         if bound is None:
-            found, missing = await self._sample()
-            if missing and not found:
-                return f"it has none of the newest segments, such as {missing[0]}"
+            sample = await self._sampler.segments()
+            if sample.missing and not sample.found:
+                return f"it has none of the newest segments, such as {sample.missing[0]}"
         elif not bound.store_id:
             if bound.location != self._location:
                 return f"an operator has adopted {bound.location}"
         elif bound.store_id != store_id:
             state = f"has id {store_id}" if store_id else "is missing"
             return f"metadata expects store {bound.store_id}, last seen at {bound.location}, but {self._marker} {state}"
-        elif bound.location != self._location:
-            _, missing = await self._sample()
-            if missing := missing or await self._missing_wal_files():
-                return f"it is an incomplete copy of {bound.location} that lacks {missing[0]}"
         return None
 
-    async def _sample(self) -> tuple[int, list[str]]:
-        """How many sampled segments the store has, and the manifest keys of the others."""
-        sampled = await self._sampled_keys()
-        missing = [key for key in sampled if await self._objects.size_bytes(key) is None]
-        found = len(sampled) - len(missing)
-        if missing:  # retention may have deleted them since
-            missing = [key for key in missing if await self._metadata.is_live(sampled[key])]
-        return found, missing
+    async def _incompleteness(self, bound: StoreBinding | None) -> str | None:
+        """Samples the contents, and records the place if they pass.
 
-    async def _missing_wal_files(self) -> list[str]:
-        key_of = WalKeys(self._keys.prefix).of
-        sampled = map(key_of, await self._metadata.sample_wal_files())
-        missing = [key for key in sampled if await self._objects.size_bytes(key) is None]
-        if missing:  # they may have been released since
-            pinned = set(map(key_of, await self._metadata.sample_wal_files()))
-            missing = [key for key in missing if key in pinned]
-        return missing
-
-    async def _sampled_keys(self) -> dict[str, RemoteLogSegmentId]:
-        segments = await self._metadata.sample_segments()
-        return {self._keys.of(each).manifest: each.segment_id for each in segments}
+        A store that has moved must have the whole sample. One that has not is refused only if it has
+        nothing of it, because a lost object must not keep the service from starting.
+        """
+        known, here = await self._places.read(), await self._places.here(self._marker)
+        expected = bound.location if bound and bound.store_id else None
+        has_moved = expected is not None and (
+            expected != self._location or here not in (known.accepted or (here,))
+        )
+        try:
+            segments, files = await self._sampler.segments(), await self._sampler.wal_files()
+        except AquiferError as error:
+            if has_moved or here not in known.accepted:
+                raise
+            logger.warning("store_not_sampled", error=error.message)
+            return None
+        missing = (*segments.missing, *files.missing)
+        lost = [key for key in missing if key not in known.lacking]
+        if lost and has_moved:
+            return f"it is an incomplete copy of {expected} that lacks {lost[0]}"
+        if expected and len(lost) > 1 and not segments.found and not files.found:
+            for key in segments.missing:
+                if key in lost and not await self._sampler.has_reached(key):
+                    return f"it is an incomplete copy of {expected}, or was emptied: it has none of the newest objects, such as {key}"
+        if lost:
+            logger.warning("store_lacks_objects", objects=len(lost), example=lost[0])
+        accepted = known.accepted if here in known.accepted else (here, *known.accepted)
+        places = Places(accepted=accepted[:MAX_PLACES], lacking=missing)
+        if places != known and not self._read_only:
+            await self._places.write(places)
+        return None
 
     async def _read_id(self) -> str:
         return JsonFields.parse(await self._objects.get(self._marker), self._marker).text(

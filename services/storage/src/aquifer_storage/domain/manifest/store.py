@@ -143,7 +143,7 @@ class ManifestStore:
         """Replace a manifest if it is unchanged. Used only to rewrap its data key.
 
         Returns:
-            False if it has changed or is missing, including when this write's response was lost.
+            False if it has changed or is missing.
         """
         written = await self._objects.replace(self._keys.of(metadata).manifest, data, found=found)
         self.forget(metadata)

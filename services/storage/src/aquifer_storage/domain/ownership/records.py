@@ -4,6 +4,7 @@ import json
 import re
 from dataclasses import asdict, dataclass
 from typing import Final
+from uuid import uuid4
 
 from aquifer_core.errors import (
     CorruptSegmentError,
@@ -87,7 +88,9 @@ class OwnerRecords:
     async def write(self, cluster_id: str, record: OwnerRecord, found: StoredRecord | None) -> bool:
         """Writes a record unless it has changed since it was `found`."""
         key = self._key(cluster_id)
-        data = json.dumps({"format_version": 1, **asdict(record)}).encode()
+        # After a lost response, equal bytes count as our own write. No rival may send the same.
+        document = {"format_version": 1, **asdict(record), "write_id": uuid4().hex}
+        data = json.dumps(document).encode()
         if found is None:
             return bool(await self._objects.create(key, data))
         return bool(await self._objects.replace(key, data, found=found.data))

@@ -3,7 +3,7 @@
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
-from aquifer_storage.domain.journal_mirror import JournalMirrors
+from aquifer_storage.domain.journal_mirror import mirrored_clusters
 from aquifer_storage.domain.ports import ObjectStore
 
 
@@ -12,14 +12,15 @@ class StoredClusters:
 
     def __init__(self, objects: ObjectStore, key_prefix: str) -> None:
         self._manifests = ClusterManifests(objects, key_prefix, _unchecked)
-        self._mirrors = JournalMirrors(objects, key_prefix, _unchecked, _unchecked)
+        self._objects = objects
+        self._key_prefix = key_prefix
 
     async def ids(self) -> set[str]:
         """Their cluster ids."""
         return {
             *(each.cluster_id for each in await self._manifests.stored()),
             *await self._manifests.owners.cluster_ids(),
-            *await self._mirrors.cluster_ids(),
+            *await mirrored_clusters(self._objects, self._key_prefix),
         }
 
     async def has(self, digest: str) -> bool:

@@ -9,6 +9,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
 from aquifer_core.errors import (
+    AquiferError,
     CorruptDataError,
     InvalidRequestError,
     PositionOutOfRangeError,
@@ -22,8 +23,9 @@ from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.key_usage import KeyReference
-from aquifer_storage.domain.ports import KeyRing, ObjectStore
+from aquifer_storage.domain.ports import KeyRing, ObjectStore, PromptWriter
 from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
 from aquifer_storage.domain.wal.format import (
     Footer,
@@ -55,6 +57,8 @@ class WalFiles:
         self,
         objects: ObjectStore,
         *,
+        writer: PromptWriter,
+        deleter: BulkDeleter,
         key_prefix: str,
         key_ring: KeyRing | None,
         limits: WorkLimits,
@@ -67,6 +71,9 @@ class WalFiles:
             LimitedObjectStore(objects, limits, work)
             for work in (Work.COPY, Work.FETCH, Work.VERIFY)
         )
+        self._writer = writer
+        self._upload_gate = limits.of(Work.COPY)
+        self._deleter = deleter
         self._keys = WalKeys(key_prefix)
         self._ring = key_ring
         self._require_identity = require_identity
@@ -101,7 +108,10 @@ class WalFiles:
                 data_key = secrets.token_bytes(DATA_KEY_BYTES)
                 encryption = await self._ring.wrap(data_key), cipher_for(identity, data_key)
             stored = await self._threads.run(encode, identity, sections, encryption)
-            if not await self._writing.create(key, stored.data):
+            async with self._upload_gate.request():
+                await self._upload_gate.pay(len(stored.data))
+                written = await self._writer.create(key, stored.data)
+            if not written:
                 existing = await self._load(address, self._reading)
                 if not await self._threads.run(_same_content, stored, existing):
                     raise InvalidRequestError(
@@ -170,13 +180,15 @@ class WalFiles:
             raise _not_found(address)
         return await self._footer(address, size), []
 
-    async def delete(self, addresses: Sequence[WalAddress]) -> None:
-        """Deletes files. Idempotent."""
+    async def delete(self, addresses: Sequence[WalAddress]) -> dict[WalAddress, AquiferError]:
+        """Deletes files, and returns why each of the remaining ones was not deleted. Idempotent."""
         await self._require_identity()
-        await self._writing.delete([self._keys.of(each) for each in addresses])
+        by_key = {self._keys.of(each): each for each in addresses}
+        failed = await self._deleter.delete(list(by_key))
         for address in addresses:
             self._cache.forget(address)
             self._outlines.pop(address, None)
+        return {by_key[key]: error for key, error in failed.items()}
 
     async def key_references(self) -> AsyncGenerator[KeyReference, None]:
         """The `KeySource` of WAL files."""

@@ -1,17 +1,22 @@
 """Compares stored objects with local bytes."""
 
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from typing import Final
+from typing import Final, Protocol
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer
 
-from aquifer_storage.domain.ports import ObjectStore
-
 _COMPARED_BYTES: Final = 1 << 20
 
 
-async def is_stored(objects: ObjectStore, key: str, data: Buffer) -> bool:
+class _Readable(Protocol):
+    def read(
+        self, key: str, position: int, lengths_bytes: Sequence[int]
+    ) -> AsyncGenerator[bytes, None]: ...
+
+
+async def is_stored(objects: _Readable, key: str, data: Buffer) -> bool:
     """Whether an object starts with the given bytes; false if it does not exist."""
     view = memoryview(data)
     pieces = [view[at : at + _COMPARED_BYTES] for at in range(0, len(view), _COMPARED_BYTES)]

@@ -7,7 +7,7 @@ upload. The claim outlives the copy, because a retried request may have started 
 import hashlib
 from typing import Final
 
-from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ports import ObjectStore
@@ -32,8 +32,12 @@ class UploadClaims:
         return await self._objects.size_bytes(self._claim_key(key)) is not None
 
     async def abort_claimed_before(self, before_ms: int) -> int:
-        """Abort the uploads of older claims and delete those claims; returns the number of uploads."""
+        """Abort the uploads of older claims and delete those claims; returns the number of uploads.
+
+        A failure is raised after the other claims were tried.
+        """
         aborted = 0
+        failure: AquiferError | None = None
         async for claim in self._objects.list_objects(self._folder):
             if claim.modified_ms >= before_ms:
                 continue
@@ -43,8 +47,13 @@ class UploadClaims:
                 continue  # swept by another replica
             key = self._key_prefix + content.decode(errors="replace")
             if self._claim_key(key) == claim.key:
-                aborted += await self._objects.abort_uploads(key)
-                await self._objects.delete([claim.key])
+                try:
+                    aborted += await self._objects.abort_uploads(key)
+                    await self._objects.delete([claim.key])
+                except AquiferError as error:
+                    failure = error
+        if failure is not None:
+            raise failure
         return aborted
 
     def _claim_key(self, key: str) -> str:

@@ -43,6 +43,10 @@ SELECT partition, end_offset, entries FROM (
     ORDER BY partition, end_offset LIMIT 1000) page
 ) sized WHERE before < {_PAGE_BYTES} ORDER BY partition, end_offset
 """)
+_SAMPLED_FILES: Final = 16
+_NEWEST_CHUNKS: Final = text(f"""
+SELECT entries FROM coordinated_chunk ORDER BY last_wal_epoch DESC, topic_id, partition, end_offset DESC LIMIT {_SAMPLED_FILES}
+""")
 _NEEDED_FROM: Final = text("""
 SELECT partition, greatest(log_start_offset, released_offset) AS offset FROM coordinated_log WHERE topic_id = :topic_id
 """)
@@ -124,6 +128,17 @@ class SqlJournalInspection:
             after = {"partition": page[-1].partition, "end_offset": page[-1].end_offset}
         for partition, last_offsets in recent.items():
             yield partition, needed(partition, last_offsets)
+
+    async def newest_files(self) -> list[WalFileId]:
+        files = {
+            _file_of(entry)
+            async for _, entry, _ in self._recent_entries(None)
+            if entry[0] == Kind.BATCH
+        }
+        for row in await self._read(_NEWEST_CHUNKS):
+            batches = (each for each in split_entries(row.entries) if each[0] == Kind.BATCH)
+            files.update(map(_file_of, batches))
+        return sorted(files, reverse=True)[:_SAMPLED_FILES]
 
     async def _recent_entries(
         self, topic_id: KafkaUuid | None

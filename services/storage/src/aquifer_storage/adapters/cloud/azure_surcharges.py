@@ -1,0 +1,77 @@
+"""The costly settings of an Azure storage account and its container."""
+
+from typing import Any, Final
+
+from azure.core.exceptions import HttpResponseError
+from azure.storage.blob import BlobServiceClient, ContainerClient
+
+from aquifer_storage.domain.ports import Surcharge, Surcharges
+
+_WITH_MINIMUM_DURATION: Final = frozenset({"Cool", "Cold", "Archive"})
+_GEO_REDUNDANT: Final = ("GRS", "GZRS")
+
+
+def azure_surcharges(
+    account: BlobServiceClient, container: ContainerClient, kept_key: str, deleted_key: str
+) -> Surcharges:
+    """The roles for blobs may not read every setting, so the two blobs are asked as well."""
+    return {
+        **_of_account(container),
+        **_of_container(container),
+        **_soft_delete(account, container, deleted_key),
+        **_of_kept(container.get_blob_client(kept_key).get_blob_properties()),
+    }
+
+
+def _of_account(container: ContainerClient) -> Surcharges:
+    servers = []
+    try:
+        account = container.get_account_information(
+            raw_response_hook=lambda it: servers.append(it.http_response.headers.get("Server", ""))
+        )
+    except HttpResponseError:
+        return dict.fromkeys((Surcharge.REPLICATION, Surcharge.FOLDERS))
+    found = {}
+    sku = account.get("sku_name") or ""
+    # The emulator always calls itself geo-redundant.
+    if sku.endswith(_GEO_REDUNDANT) and not servers[0].startswith("Azurite"):
+        found[Surcharge.REPLICATION] = f"the account is geo-redundant ({sku})"
+    if account.get("is_hns_enabled"):
+        found[Surcharge.FOLDERS] = "the account has a hierarchical namespace"
+    return found
+
+
+def _of_container(container: ContainerClient) -> Surcharges:
+    try:
+        settings = container.get_container_properties()
+    except HttpResponseError:
+        return {Surcharge.OBJECT_LOCK: None}
+    if settings.has_immutability_policy or settings.has_legal_hold:
+        return {Surcharge.OBJECT_LOCK: "the container has an immutability policy or a legal hold"}
+    return {}
+
+
+def _soft_delete(account: BlobServiceClient, container: ContainerClient, key: str) -> Surcharges:
+    if any(each.deleted for each in container.list_blobs(key, include=["deleted"])):
+        return {Surcharge.SOFT_DELETE: "soft delete keeps deleted blobs"}
+    try:
+        policy = account.get_service_properties()["delete_retention_policy"]
+    except HttpResponseError:
+        # With versioning, a deleted blob becomes a version and is not listed above.
+        return {Surcharge.SOFT_DELETE: None}
+    if policy.enabled:
+        return {Surcharge.SOFT_DELETE: f"soft delete keeps blobs for {policy.days} days"}
+    return {}
+
+
+def _of_kept(blob: Any) -> Surcharges:
+    found = {}
+    if blob.version_id:
+        found[Surcharge.VERSIONING] = "the account has versioning enabled"
+    if blob.blob_tier in _WITH_MINIMUM_DURATION:
+        found[Surcharge.STORAGE_CLASS] = f"new blobs get the access tier {blob.blob_tier}"
+    if blob.immutability_policy.expiry_time or blob.has_legal_hold:
+        found[Surcharge.OBJECT_LOCK] = "a new blob is under an immutability policy or a legal hold"
+    if blob.object_replication_source_properties:
+        found[Surcharge.REPLICATION] = "new blobs are copied by object replication"
+    return found

@@ -1,0 +1,74 @@
+"""The costly settings of a bucket of Google Cloud Storage."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from google.api_core.exceptions import ClientError
+from google.cloud.storage import Blob, Bucket
+
+from aquifer_storage.domain.ports import Surcharge, Surcharges
+
+_WITH_MINIMUM_DURATION: Final = frozenset({"NEARLINE", "COLDLINE", "ARCHIVE"})
+_REPLICATED: Final = frozenset({"dual-region", "multi-region"})
+
+
+def gcs_surcharges(
+    bucket: Bucket, kept_key: str, deleted_key: str, once: Mapping[str, Any]
+) -> Surcharges:
+    """The roles for objects may not read the bucket's settings, so the two objects are asked as well.
+
+    Args:
+        once: the library's options for a single attempt.
+    """
+    kept = bucket.blob(kept_key)
+    kept.reload(**once)
+    return {
+        **_of_bucket(Bucket(bucket.client, bucket.name), once),
+        **_of_kept(kept),
+        **_of_deleted(bucket, deleted_key, once),
+    }
+
+
+def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:
+    try:
+        bucket.reload(**once)
+    except ClientError:
+        return dict.fromkeys((Surcharge.SOFT_DELETE, Surcharge.REPLICATION, Surcharge.FOLDERS))
+    found = {}
+    if bucket.versioning_enabled:
+        found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
+    if kept_s := int(bucket.soft_delete_policy.retention_duration_seconds or 0):
+        found[Surcharge.SOFT_DELETE] = f"soft delete keeps objects for {kept_s / 86_400:g} days"
+    if bucket.storage_class in _WITH_MINIMUM_DURATION:
+        found[Surcharge.STORAGE_CLASS] = f"the default storage class is {bucket.storage_class}"
+    if bucket.retention_period or bucket.default_event_based_hold:
+        found[Surcharge.OBJECT_LOCK] = "the bucket has a retention policy or a default hold"
+    if bucket.location_type in _REPLICATED:
+        found[Surcharge.REPLICATION] = f"the bucket is {bucket.location_type}"
+    if bucket.hierarchical_namespace_enabled:
+        found[Surcharge.FOLDERS] = "the bucket has a hierarchical namespace"
+    return found
+
+
+def _of_kept(kept: Blob) -> Surcharges:
+    found = {}
+    if kept.storage_class in _WITH_MINIMUM_DURATION:
+        found[Surcharge.STORAGE_CLASS] = f"new objects get the storage class {kept.storage_class}"
+    if kept.retention_expiration_time or kept.event_based_hold:
+        found[Surcharge.OBJECT_LOCK] = "a new object is under a retention policy or a hold"
+    return found
+
+
+def _of_deleted(bucket: Bucket, key: str, once: Mapping[str, Any]) -> Surcharges:
+    found = {}
+    for version in list(bucket.client.list_blobs(bucket, prefix=key, versions=True, **once)):
+        if version.time_deleted:
+            found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
+            version.delete(**once)
+    try:
+        listed = list(bucket.client.list_blobs(bucket, prefix=key, soft_deleted=True, **once))
+    except ClientError:  # as for a bucket without soft delete
+        return found
+    if any(each.soft_delete_time for each in listed):
+        found[Surcharge.SOFT_DELETE] = "soft delete keeps deleted objects"
+    return found

@@ -1,0 +1,54 @@
+"""Writes that a producer waits for: a late one is sent again, on any store."""
+
+from collections import defaultdict
+from functools import partial
+from typing import Final
+
+from aquifer_storage.adapters.s3.hedging import MIN_DELAY_S, Hedger, ResponseTimer
+from aquifer_storage.domain.ports import ObjectStore, Written
+from aquifer_storage.domain.store_speed import Samples
+
+_SMALLEST_CLASS_BYTES: Final = 512 << 10
+_ENOUGH_SAMPLES: Final = 5
+_UNMEASURED_DELAY_S: Final = 1.0
+_RESERVE_TOKENS: Final = 4.0
+
+
+class _WriteHedger(Hedger):
+    """Hedges after twice the median latency.
+
+    Each token that is missing from the reserve doubles that time. Ordinary jitter therefore cannot
+    use up the budget that a stalled write needs.
+    """
+
+    _EVENT = "hedged PUT"
+
+    def __init__(self, ratio: float) -> None:
+        super().__init__(Samples(), ratio, tokens=_RESERVE_TOKENS if ratio else 0.0)
+
+    def _delay_s(self) -> float:
+        if len(self._latency_s) < _ENOUGH_SAMPLES:
+            return _UNMEASURED_DELAY_S
+        scarcity: float = 2 ** max(0.0, _RESERVE_TOKENS - self._tokens)
+        return max(MIN_DELAY_S, 2 * self._latency_s.quantile(0.5)) * scarcity
+
+
+class HedgedWrites:
+    """Implements `domain.ports.PromptWriter`. A write is compared with others of about its size."""
+
+    def __init__(self, objects: ObjectStore, ratio: float) -> None:
+        """`ratio` is the fraction of writes that may be sent again; 0 disables that."""
+        self._objects = objects
+        self._hedgers: defaultdict[int, Hedger] = defaultdict(partial(_WriteHedger, ratio))
+
+    async def create(self, key: str, data: bytes) -> Written:
+        async def write(timer: ResponseTimer) -> Written:
+            with timer:
+                return await self._objects.create(key, data)
+
+        return await self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()].run(write)
+
+    async def close(self) -> None:
+        """Waits for the requests that lost. The store stays open."""
+        for hedger in list(self._hedgers.values()):
+            await hedger.close()

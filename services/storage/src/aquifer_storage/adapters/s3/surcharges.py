@@ -1,0 +1,50 @@
+"""The costly settings of an S3 bucket."""
+
+from collections.abc import Mapping
+from typing import Final
+from xml.etree import ElementTree
+
+from minio.error import MinioException, S3Error
+
+from aquifer_storage.adapters.s3.minio_internals import BucketRequests
+from aquifer_storage.domain.ports import Surcharge, Surcharges
+
+_WITH_MINIMUM_DURATION: Final = frozenset(
+    {"STANDARD_IA", "ONEZONE_IA", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"}
+    | {"NEARLINE", "COLDLINE", "ARCHIVE"}  # Google's, through its S3 API
+)
+
+
+def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges:
+    """Reads the headers of a new object, which need no permission on the bucket, and then the bucket's rules."""
+    found: dict[Surcharge, str | None] = {}
+    is_versioned = head.get("x-amz-version-id", "null") != "null"
+    if is_versioned:
+        found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
+    if (kind := head.get("x-amz-storage-class", "")) in _WITH_MINIMUM_DURATION:
+        found[Surcharge.STORAGE_CLASS] = f"new objects get the storage class {kind}"
+    # S3 offers the other two only with versioning.
+    if until := head.get("x-amz-object-lock-retain-until-date"):
+        found[Surcharge.OBJECT_LOCK] = f"a new object is locked until {until}"
+    elif (rules := _configuration(bucket, "object-lock")) is None:
+        found |= {Surcharge.OBJECT_LOCK: None} if is_versioned else {}
+    elif rules.find(".//{*}DefaultRetention/{*}Mode") is not None:
+        found[Surcharge.OBJECT_LOCK] = "the bucket's Object Lock has a default retention"
+    if "x-amz-replication-status" in head:
+        found[Surcharge.REPLICATION] = "new objects are replicated"
+    elif (rules := _configuration(bucket, "replication")) is None:
+        found |= {Surcharge.REPLICATION: None} if is_versioned else {}
+    elif any(each.text == "Enabled" for each in rules.iterfind("{*}Rule/{*}Status")):
+        found[Surcharge.REPLICATION] = "the bucket has a replication rule"
+    return found
+
+
+def _configuration(bucket: BucketRequests, name: str) -> ElementTree.Element | None:
+    """Empty if the bucket has none; None if it cannot be read."""
+    try:
+        return ElementTree.fromstring(bucket.send("GET", None, query={name: ""}).data)
+    except S3Error as error:
+        is_absent = error.response.status in (404, 501)
+        return ElementTree.Element(name) if is_absent else None
+    except (MinioException, ElementTree.ParseError):
+        return None

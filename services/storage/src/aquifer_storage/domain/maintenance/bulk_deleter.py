@@ -1,0 +1,110 @@
+"""Deletes many objects that do not depend on each other, with a result for each."""
+
+import asyncio
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+import structlog
+from aquifer_core.errors import (
+    AquiferError,
+    InternalError,
+    PreconditionError,
+    RemoteStorageUnavailableError,
+)
+
+from aquifer_storage.domain.concurrency.task_owner import TaskOwner
+from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
+from aquifer_storage.domain.ports import BulkStore, ObjectStore
+
+logger = structlog.get_logger(__name__)
+
+_T = TypeVar("_T")
+
+_PATIENCE_S: Final = 5.0
+_BULK_PATIENCE: Final = 3
+"""Times as long. Single requests would only add to the load of a store that is slow."""
+
+
+class BulkDeleter:
+    """Uses the store's bulk request where it has one. What that leaves is deleted with concurrent single requests."""
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        limits: WorkLimits,
+        *,
+        max_requests: int,
+        patience_s: float = _PATIENCE_S,
+    ) -> None:
+        """Initialize.
+
+        Args:
+            max_requests: in progress at once, for all callers together.
+            patience_s: how long a single request and its retries may hold up the results of the others.
+        """
+        self._objects = objects
+        self._bulk = objects if isinstance(objects, BulkStore) else None
+        self._gate = limits.of(Work.DELETE)
+        self._slots = asyncio.Semaphore(max_requests)
+        self._patience_s = patience_s
+        self._requests = TaskOwner()
+
+    async def delete(self, keys: Sequence[str]) -> dict[str, AquiferError]:
+        """Returns why each object that may still exist was not deleted. Missing objects count as deleted.
+
+        Raises:
+            PreconditionError: the service may not change the store at all.
+        """
+        gone: set[str] = set()
+        if (bulk := self._bulk) is not None and len(keys) > 1:
+            starts = range(0, len(keys), bulk.bulk_keys)
+            groups = (self._in_bulk(bulk, keys[at : at + bulk.bulk_keys]) for at in starts)
+            gone.update(*await asyncio.gather(*groups))
+        left = [key for key in keys if key not in gone]
+        results = await asyncio.gather(*map(self._singly, left))
+        failed = {key: error for key, error in zip(left, results, strict=True) if error}
+        for error in failed.values():
+            if isinstance(error, PreconditionError):
+                raise error
+        return failed
+
+    async def close(self) -> None:
+        """Waits for the requests that were given up. The store stays open."""
+        await self._requests.close()
+
+    async def _in_bulk(self, bulk: BulkStore, keys: Sequence[str]) -> Collection[str]:
+        try:
+            return await self._request(
+                partial(bulk.delete_in_bulk, keys), _BULK_PATIENCE * self._patience_s
+            )
+        except AquiferError as error:
+            if isinstance(error, InternalError) and self._bulk is not None:
+                logger.warning("object_store_cannot_delete_in_bulk", error=error.message)
+                self._bulk = None
+            return ()
+
+    async def _singly(self, key: str) -> AquiferError | None:
+        try:
+            await self._request(partial(self._objects.delete, [key]), self._patience_s)
+        except AquiferError as error:
+            return error
+        return None
+
+    async def _request(
+        self, send: Callable[[], Coroutine[None, None, _T]], patience_s: float
+    ) -> _T:
+        """A cancelled request ends only with its thread. It keeps its slot until then, but is not waited for."""
+        async with self._gate.request():
+            await self._slots.acquire()
+            task = self._requests.start(send())
+            task.add_done_callback(lambda _: self._slots.release())
+            try:
+                await asyncio.wait([task], timeout=patience_s)
+            finally:
+                is_late = task.cancel()
+        if is_late:
+            raise RemoteStorageUnavailableError(
+                f"the store did not carry out the deletion within {patience_s:g} s"
+            )
+        return task.result()

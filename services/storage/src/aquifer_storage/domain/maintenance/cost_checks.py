@@ -1,0 +1,68 @@
+"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes."""
+
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from aquifer_core.errors import AquiferError
+
+from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
+from aquifer_storage.domain.ports import Surcharge, Surcharges
+
+
+async def _surcharges(context: CheckContext) -> Surcharges:
+    if not context.surcharges:
+        kept, deleted = context.key("kept"), context.key("deleted")
+        await context.objects.put(deleted, b"1")
+        await context.objects.put(kept, b"1")
+        with suppress(AquiferError):  # a lock is among the settings, and `deletion` reports it too
+            await context.objects.delete([deleted])
+        context.surcharges.append(await context.tested.surcharges(kept, deleted))
+    return context.surcharges[0]
+
+
+async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str:
+    found = (await _surcharges(context)).get(surcharge, "")
+    if found:
+        raise CheckFailedError(found)
+    if found is None:
+        return f"not verified: the credentials may not read the setting; make sure that there is no {name}"
+    return f"no {name} was found"
+
+
+COST_CHECKS: Final = (
+    Check(
+        name="versioning",
+        run=partial(_is_off, Surcharge.VERSIONING, "versioning"),
+        without="retention frees no space, and every WAL file stays billed, unless a lifecycle rule"
+        " expires noncurrent versions and delete markers",
+    ),
+    Check(
+        name="soft-delete",
+        run=partial(_is_off, Surcharge.SOFT_DELETE, "soft delete"),
+        without="at 7 days, a WAL file of ten minutes is billed 1,000 times as long: turn soft delete off",
+    ),
+    Check(
+        name="storage-class",
+        run=partial(_is_off, Surcharge.STORAGE_CLASS, "storage class with a minimum duration"),
+        without="every WAL file is billed for at least 30 days, and requests cost more:"
+        " make Standard or Hot the default",
+    ),
+    Check(
+        name="object-lock",
+        run=partial(_is_off, Surcharge.OBJECT_LOCK, "lock on new objects"),
+        without="WAL files and expired segments stay billed until it ends: use a bucket without it",
+    ),
+    Check(
+        name="replication",
+        run=partial(_is_off, Surcharge.REPLICATION, "replication to another bucket or region"),
+        without="every replicated WAL file is also billed for its transfer and its copy:"
+        " unless you need them there, leave out wal/ or use a bucket in one region",
+    ),
+    Check(
+        name="flat-namespace",
+        run=partial(_is_off, Surcharge.FOLDERS, "hierarchical namespace"),
+        without="WAL epochs and uploads leave empty folders, which nothing deletes and which slow"
+        " listings: use a bucket with a flat namespace",
+    ),
+)

@@ -1,0 +1,69 @@
+"""Looks in a store for the newest objects that metadata knows."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from aquifer_storage.domain.maintenance.metadata_view import MetadataView
+from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.wal.keys import WalKeys
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sample:
+    """How many of the sampled segments and WAL files a store has, and a key that it lacks for each of the others."""
+
+    found: int
+    missing: Sequence[str]
+
+
+class StoreSampler:
+    """What was deleted while it looked does not count as missing."""
+
+    def __init__(self, objects: ObjectStore, keys: ObjectKeys, metadata: MetadataView) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._metadata = metadata
+
+    async def segments(self) -> Sample:
+        """The last segments of the most recently written partitions. A copy in progress may have a manifest without its log."""
+        sampled = {
+            each.segment_id: self._keys.of(each) for each in await self._metadata.sample_segments()
+        }
+        absent = await self._absent(
+            key for keys in sampled.values() for key in (keys.manifest, keys.log)
+        )
+        lacking = {
+            segment_id: keys.manifest if keys.manifest in absent else keys.log
+            for segment_id, keys in sampled.items()
+            if absent & {keys.manifest, keys.log}
+        }
+        missing = [key for each, key in lacking.items() if await self._metadata.is_live(each)]
+        return Sample(found=len(sampled) - len(lacking), missing=missing)
+
+    async def wal_files(self) -> Sample:
+        """The newest files that are still needed."""
+        sampled = await self._wal_keys()
+        absent = await self._absent(sampled)
+        missing = [key for key in await self._wal_keys() if key in absent] if absent else []
+        return Sample(found=len(sampled) - len(absent), missing=missing)
+
+    async def has_reached(self, segment_key: str) -> bool:
+        """Whether the store has a part of this segment, or a later one, as when the database is an old backup."""
+        folder, base = segment_key.rpartition("/")[0] + "/", segment_key.rpartition(".")[0]
+        async for each in self._objects.list_objects(folder):
+            if each.key >= base:
+                return True
+        return False
+
+    async def _wal_keys(self) -> list[str]:
+        return list(map(WalKeys(self._keys.prefix).of, await self._metadata.sample_wal_files()))
+
+    async def _absent(self, keys: Iterable[str]) -> set[str]:
+        wanted = list(keys)
+        sizes = await asyncio.gather(*map(self._objects.size_bytes, wanted), return_exceptions=True)
+        for each in sizes:
+            if isinstance(each, BaseException):
+                raise each
+        return {key for key, size in zip(wanted, sizes, strict=True) if size is None}
