@@ -3,6 +3,7 @@
 Covers DL-63 and DL-64.
 """
 
+import shutil
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -15,7 +16,7 @@ from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
-from aquifer_core.errors import PreconditionError
+from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_core.formats.batches.record_batch import RecordBatch, patch_header
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Bounds, Kind
@@ -177,6 +178,18 @@ async def world(
         )
         await world.own()
         yield world
+
+
+async def test_a_copy_of_the_store_needs_the_newest_files(world, services, tmp_path):
+    checkpointed = await world.commit(world.a, 1)
+    await world.checkpoint(1)
+    recent = await world.commit(world.b, 5)
+    for number, file in enumerate((checkpointed, recent)):
+        shutil.copytree(tmp_path / "store", copy := tmp_path / f"copy-{number}")
+        next(copy.glob(f"wal/v1/*/*/{file}")).unlink()
+        with pytest.raises(InvalidConfigurationError, match=f"incomplete copy .*{file}"):
+            async with services.storage(folder=copy.name):
+                pass
 
 
 @pytest.mark.usefixtures("lease")
@@ -407,5 +420,6 @@ async def test_the_metrics_count_the_files(world, metadata_channel):
         "aquifer.wal.bytes": kept.size_bytes,
         "aquifer.wal.oldest_age": 5,
         "aquifer.wal.deleted_files": 1,
+        "aquifer.wal.undeletable_files": 0,
         "aquifer.wal.unreadable_files": 0,
     }

@@ -30,6 +30,7 @@ from aquifer_metadata.domain.recovery.ports import RestoreOptions
 from aquifer_rpc.channel import connect
 from aquifer_rpc.cluster_convert import update_from_pb
 from aquifer_rpc.wal_convert import report_from_pb, report_to_pb
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from fixtures.metadata.cluster_calls import create, partition_of, register, snapshot
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
@@ -170,6 +171,34 @@ async def test_a_scan_finds_unregistered_files_and_keeps_unreadable_ones(world, 
     world.report(world.b)
     assert await world.swept() == {unreadable}
     assert world.manager.unreadable_files == 1
+
+
+async def test_a_file_that_lands_again_after_its_deletion_is_deleted_again(world):
+    file = await world.upload(world.a)
+    world.report(world.a)
+    assert await world.swept() == set()
+    await world.store.put(file, [WalSection(world.a, [b"batch"])])
+    await world.manager.scan()
+    assert await world.swept() == set()
+
+
+async def test_an_undeletable_file_stays_recorded_and_keeps_no_other(world, monkeypatch):
+    locked, _ = await world.upload(world.a), await world.upload(world.a)
+    world.report(world.a)
+
+    def unlink(self, path, unlink=FilesystemObjectStore._unlink):
+        if str(path).endswith(str(locked)):
+            raise PermissionError("it is immutable")
+        unlink(self, path)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(FilesystemObjectStore, "_unlink", unlink)
+        for _ in range(4):
+            assert await world.swept() == {locked}
+    assert [each.id async for each in world.catalog.files()] == [locked]
+    assert "immutable" in world.manager.deletions.findings()[0].cause
+    assert await world.swept() == set()
+    assert world.manager.deletions.findings() == []
 
 
 async def test_an_unknown_topic_is_not_a_deleted_one(

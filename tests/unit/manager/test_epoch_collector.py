@@ -13,12 +13,14 @@ from fixtures.broker.logs import ManualClock
 
 
 class Folder:
-    """The WAL files of a namespace, or a mirror. Deletions fail after `deletions_left`."""
+    """The WAL files of a namespace, or a mirror. Requests fail after `deletions_left`, and `locked` objects stay."""
 
     def __init__(self):
         self.stored = {}
         self.listings = 0
         self.deletions_left = float("inf")
+        self.locked = set()
+        self.asked = []
 
     async def scan(self):
         self.listings += 1
@@ -26,12 +28,14 @@ class Folder:
 
     objects = scan
 
-    async def delete(self, names):
+    async def delete_each(self, names):
         if not self.deletions_left:
             raise UnavailableError("the store is unreachable")
         self.deletions_left -= 1
-        for each in names:
+        self.asked.append(names)
+        for each in set(names) - self.locked:
             self.stored.pop(each, None)
+        return dict.fromkeys(self.locked.intersection(names), "it is locked")
 
 
 class World:
@@ -63,7 +67,8 @@ class World:
         self._use = use
         await self.collector.collect()
         left = {each.epoch for each in self.files.stored}
-        assert {each.wal_epoch for each in self.mirror.stored} == left
+        if not self.files.locked and not self.mirror.locked:
+            assert {each.wal_epoch for each in self.mirror.stored} == left
         return left
 
     async def _read_use(self):
@@ -112,7 +117,7 @@ async def test_an_earlier_permission_deletes_nothing_while_the_use_is_unknown_or
     assert await world.collect(use(1)) == set()
 
 
-@pytest.mark.parametrize(("deletions", "left"), [(0, 601), (1, 101), (2, 1)])
+@pytest.mark.parametrize(("deletions", "left"), [(0, 601), (1, 351), (2, 101)])
 async def test_a_failed_deletion_leaves_no_entry_without_its_file_and_is_continued(
     world, deletions, left
 ):
@@ -126,6 +131,41 @@ async def test_a_failed_deletion_leaves_no_entry_without_its_file_and_is_continu
     world.files.deletions_left = float("inf")
     assert await world.collect(use(2)) == set()
     assert (world.collector.deleted_files, world.files.listings) == (601, 1)
+
+
+async def test_an_undeletable_object_keeps_no_other_and_is_reported_while_it_stays(world):
+    world.upload(1, 1, 2)
+    world.files.locked, world.mirror.locked = {min(world.files.stored)}, {min(world.mirror.stored)}
+    trackers = (world.collector.deletions, world.collector.mirror_deletions)
+    await world.collect(use(2))
+    for folder, tracker in zip((world.files, world.mirror), trackers, strict=True):
+        assert folder.stored.keys() == folder.locked
+        assert (tracker.undeletable, tracker.findings()) == (1, [])
+    for _ in range(3):
+        await world.collect(use(2))
+    for tracker in trackers:
+        (finding,) = tracker.findings()
+        assert finding.code == "wal_files_undeletable"
+        assert "it is locked" in finding.cause
+
+    world.files.locked, world.mirror.locked = set(), set()
+    assert await world.collect(use(2)) == set()
+    assert [(each.undeletable, each.findings()) for each in trackers] == [(0, [])] * 2
+
+
+async def test_many_locked_files_cost_one_request_a_pass_and_are_tried_in_turn(world):
+    world.upload(*[1] * 1000)
+    world.files.locked = set(world.files.stored)
+    await world.collect(use(1))
+    world.files.asked.clear()
+    for _ in range(4):
+        await world.collect(use(1))
+    assert sorted(each for batch in world.files.asked for each in batch) == sorted(
+        world.files.locked
+    )
+
+    world.files.locked = set()
+    assert await world.collect(use(1)) == set()
 
 
 async def test_the_use_of_another_cluster_is_not_applied_to_the_last_listing(world):

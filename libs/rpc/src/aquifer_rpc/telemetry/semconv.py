@@ -771,6 +771,12 @@ WAL_DELETED_FILES: Final = Metric(
     kind=InstrumentKind.COUNTER,
     doc="WAL files that this manager deleted.",
 )
+WAL_UNDELETABLE_FILES: Final = Metric(
+    name="aquifer.wal.undeletable_files",
+    unit="{file}",
+    kind=InstrumentKind.GAUGE,
+    doc="WAL files and mirror objects whose last deletion by this manager failed.",
+)
 WAL_UNREADABLE_FILES: Final = Metric(
     name="aquifer.wal.unreadable_files",
     unit="{file}",

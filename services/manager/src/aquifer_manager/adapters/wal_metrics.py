@@ -31,6 +31,10 @@ def wal_values(
         semconv.WAL_BYTES.name: summary.size_bytes + epochs.size_bytes,
         semconv.WAL_OLDEST_AGE.name: max(summary.oldest_age_ms, epochs.oldest_age_ms) / 1000,
         semconv.WAL_DELETED_FILES.name: manager.deleted_files + epochs.deleted_files,
+        semconv.WAL_UNDELETABLE_FILES.name: sum(
+            each.undeletable
+            for each in (manager.deletions, epochs.deletions, epochs.mirror_deletions)
+        ),
         semconv.WAL_UNREADABLE_FILES.name: manager.unreadable_files,
     }
 
@@ -53,4 +57,5 @@ _report(semconv.WAL_FILES)
 _report(semconv.WAL_BYTES)
 _report(semconv.WAL_OLDEST_AGE)
 _report(semconv.WAL_DELETED_FILES)
+_report(semconv.WAL_UNDELETABLE_FILES)
 _report(semconv.WAL_UNREADABLE_FILES)

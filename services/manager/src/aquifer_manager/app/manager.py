@@ -1,7 +1,7 @@
 """Assembles and runs the manager."""
 
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Self
@@ -46,7 +46,7 @@ from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import observe_wal
 from aquifer_manager.app.parts import PartsFactory
-from aquifer_manager.domain.audit import AUDIT_INTERVAL_S, Audits
+from aquifer_manager.domain.audit import AUDIT_INTERVAL_S, Audits, FindingSource
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF, FetchService
 from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
@@ -237,7 +237,6 @@ class Manager:
             )
         if channels:
             await self._start_manifest_writer(stack, channels)
-            await self._start_audits(stack, Surveyor(channels[0], metadata, brokers.connect))
             wal = WalFileManager(
                 GrpcWalCatalog(channels[0]),
                 store_of=partial(GrpcWalStore, channels[1]),
@@ -250,6 +249,15 @@ class Manager:
                 partial(GrpcJournalMirror, channels[1]),
                 clock=self._clock,
                 scan_interval_s=settings.wal_scan_interval_ms / 1000,
+            )
+            await self._start_audits(
+                stack,
+                Surveyor(channels[0], metadata, brokers.connect),
+                (
+                    wal.deletions.findings,
+                    epochs.deletions.findings,
+                    epochs.mirror_deletions.findings,
+                ),
             )
             await self._start_wal(stack, wal, epochs)
         await stack.enter_async_context(self.server)
@@ -295,8 +303,10 @@ class Manager:
             loop = self._loop(name, partial(_if_supported, body), interval_ms / 1000)
             await stack.enter_async_context(loop)
 
-    async def _start_audits(self, stack: AsyncExitStack, surveyor: Surveyor) -> None:
-        audits = Audits(surveyor.survey, FindingsGauge().record, self._clock)
+    async def _start_audits(
+        self, stack: AsyncExitStack, surveyor: Surveyor, others: Sequence[FindingSource]
+    ) -> None:
+        audits = Audits(surveyor.survey, FindingsGauge().record, self._clock, others)
         self.server.add(
             add_AuditReportServiceServicer_to_server, AuditReportServicer(audits, self._clock)
         )

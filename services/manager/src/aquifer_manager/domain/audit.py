@@ -21,6 +21,9 @@ _SMALL_CLUSTER: Final = 2_000
 """Partitions up to which a request waits for a new audit."""
 _MAX_WAITING: Final = 1_000
 
+FindingSource = Callable[[], Sequence[Finding]]
+"""What another part of the manager has found wrong with the cluster."""
+
 
 class Survey(NamedTuple):
     """The evidence for each partition, and what its sources have found wrong themselves."""
@@ -47,10 +50,12 @@ class Audits:
         survey: Callable[[str], Awaitable[Survey]],
         record: Callable[[Sequence[Finding]], None],
         clock: Clock,
+        others: Sequence[FindingSource] = (),
     ) -> None:
         """`survey` takes a topic name, or an empty one for all. `record` gets the findings of each audit of the cluster."""
         self._survey = survey
         self._record = record
+        self._others = others
         self._clock = clock
         self._last: AuditReport | None = None
         self._runs: RequestBatcher[None, AuditReport] = RequestBatcher(
@@ -101,8 +106,9 @@ class Audits:
                 if where in again
             }
         findings = (finding for where, each in failed.items() for finding in each.findings(where))
+        others = [] if topic else [each for source in self._others for each in source()]
         return AuditReport(
-            findings=errors_first([*findings, *survey.findings]),
+            findings=errors_first([*findings, *survey.findings, *others]),
             gaps=[
                 Gap(where.partition, lost.start, lost.stop)
                 for where, each in failed.items()

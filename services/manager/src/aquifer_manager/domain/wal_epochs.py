@@ -1,20 +1,20 @@
 """Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6)."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
-from itertools import chain
+from functools import cache, partial
 from typing import Final, Protocol
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.journal.logs import wal_namespace
-from aquifer_core.journal.store import EpochUse, JournalMirror, MirrorObject
+from aquifer_core.journal.store import EpochUse, MirrorObject
 from aquifer_core.ports import Clock
+
+from aquifer_manager.domain.wal_deletions import Deletions
 
 logger = structlog.get_logger(__name__)
 
-_FILES_PER_REQUEST: Final = 500
 _LISTED_PER_S: Final = 100
 """Spaces the listings, so that their average cost does not grow with the cluster."""
 _UNCHANGED_PAUSE_S: Final = 60.0
@@ -27,8 +27,18 @@ class ListedFiles(Protocol):
     async def scan(self) -> Sequence[WalFile]:
         """Lists them."""
 
-    async def delete(self, files: Sequence[WalFileId]) -> None:
-        """Deletes some. Idempotent."""
+    async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+        """Deletes some, and returns the cause for each that is left. Idempotent."""
+
+
+class ListedMirror(Protocol):
+    """The mirror objects of one cluster."""
+
+    async def objects(self) -> Sequence[MirrorObject]:
+        """Lists them."""
+
+    async def delete_each(self, names: Sequence[MirrorObject]) -> Mapping[MirrorObject, str]:
+        """Deletes some, and returns the cause for each that is left. Idempotent."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -38,8 +48,8 @@ class _Listing:
     use: EpochUse
     listed_s: float
     count: int
-    files: dict[int, list[WalFile]]
-    objects: Sequence[MirrorObject]
+    files: dict[WalFileId, WalFile]
+    objects: set[MirrorObject]
 
 
 class EpochCollector:
@@ -53,7 +63,7 @@ class EpochCollector:
         self,
         read_use: Callable[[], Awaitable[EpochUse | None]],
         files_of: Callable[[str], ListedFiles],
-        mirror_of: Callable[[str], JournalMirror],
+        mirror_of: Callable[[str], ListedMirror],
         *,
         clock: Clock,
         scan_interval_s: float,
@@ -67,6 +77,8 @@ class EpochCollector:
         self._listing: _Listing | None = None
         self._oldest_ms: int | None = None
         self.files = self.size_bytes = self.deleted_files = 0
+        self.deletions: Deletions[WalFileId] = Deletions("WAL files of coordinated topics")
+        self.mirror_deletions: Deletions[MirrorObject] = Deletions("journal's mirror objects")
 
     @property
     def oldest_age_ms(self) -> int:
@@ -84,18 +96,19 @@ class EpochCollector:
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
         is_free = cache(use.is_free)
-        # The mirror goes first: an interrupted pass must not leave a rebuild entries without files.
-        await mirror.delete([each for each in listing.objects if is_free(each.wal_epoch)])
-        listing.objects = [each for each in listing.objects if not is_free(each.wal_epoch)]
-        if free := sorted(filter(is_free, listing.files)):
-            before = self.deleted_files
-            try:
-                for epoch in free:
-                    await self._delete(store, listing.files[epoch])
-                    del listing.files[epoch]
-            finally:
+        # The mirror goes first, so that an interrupted pass leaves a rebuild no entries without files.
+        # An object that the store keeps is harmless, like one of an epoch that another partition uses.
+        objects = sorted(each for each in listing.objects if is_free(each.wal_epoch))
+        await self.mirror_deletions.run(objects, partial(_delete_objects, mirror, listing))
+        files = sorted(each for each in listing.files if is_free(each.epoch))
+        before = self.deleted_files
+        try:
+            await self.deletions.run(files, partial(self._delete_files, store, listing))
+        finally:
+            if deleted := self.deleted_files - before:
                 self._count(listing)
-            logger.info("wal_epochs_deleted", files=self.deleted_files - before, epochs=len(free))
+                epochs = len({each.epoch for each in files})
+                logger.info("wal_epochs_deleted", files=deleted, epochs=epochs)
 
     def _is_due(self, listing: _Listing, use: EpochUse) -> bool:
         if use.cluster_id != listing.use.cluster_id:
@@ -103,27 +116,36 @@ class EpochCollector:
         pause_s = max(listing.count / _LISTED_PER_S, _UNCHANGED_PAUSE_S * (use == listing.use))
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
-    async def _list(self, use: EpochUse, store: ListedFiles, mirror: JournalMirror) -> _Listing:
+    async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
         found, objects = await store.scan(), await mirror.objects()
-        files: dict[int, list[WalFile]] = {}
-        for each in found:
-            files.setdefault(each.id.epoch, []).append(each)
         return _Listing(
             use=use,
             listed_s=self._clock.monotonic_s(),
             count=len(found) + len(objects),
-            files=files,
-            objects=objects,
+            files={each.id: each for each in found},
+            objects=set(objects),
         )
 
-    async def _delete(self, store: ListedFiles, files: list[WalFile]) -> None:
-        while batch := files[-_FILES_PER_REQUEST:]:
-            await store.delete([each.id for each in batch])
-            del files[-len(batch) :]
-            self.deleted_files += len(batch)
+    async def _delete_files(
+        self, store: ListedFiles, listing: _Listing, batch: Sequence[WalFileId]
+    ) -> Mapping[WalFileId, str]:
+        left = await store.delete_each(batch)
+        for each in batch:
+            if each not in left:
+                del listing.files[each]
+                self.deleted_files += 1
+        return left
 
     def _count(self, listing: _Listing) -> None:
-        files = list(chain.from_iterable(listing.files.values()))
+        files = listing.files.values()
         self.files = len(files)
         self.size_bytes = sum(each.size_bytes for each in files)
         self._oldest_ms = min((each.created_ms for each in files if each.created_ms), default=None)
+
+
+async def _delete_objects(
+    mirror: ListedMirror, listing: _Listing, batch: Sequence[MirrorObject]
+) -> Mapping[MirrorObject, str]:
+    left = await mirror.delete_each(batch)
+    listing.objects.difference_update(each for each in batch if each not in left)
+    return left

@@ -6,7 +6,7 @@ that are registered with it.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, Protocol
@@ -29,10 +29,12 @@ from aquifer_core.errors import (
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_manager.domain.partitions.assignment import Broker
+from aquifer_manager.domain.wal_deletions import Deletions
 
 logger = structlog.get_logger(__name__)
 
 _BATCH_SIZE: Final = 100
+_FOOTERS_AT_ONCE: Final = 16
 
 
 class StoredWal(Protocol):
@@ -44,8 +46,8 @@ class StoredWal(Protocol):
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer."""
 
-    async def delete(self, files: Sequence[WalFileId]) -> None:
-        """Deletes files. Idempotent."""
+    async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+        """Deletes files, and returns the cause for each that is left. Idempotent."""
 
 
 class WalFileManager:
@@ -70,6 +72,7 @@ class WalFileManager:
         self._brokers = brokers
         self._reports = reports
         self.summary: WalSummary | None = None
+        self.deletions: Deletions[WalFileId] = Deletions("WAL files of leader-based topics")
         self.deleted_files = 0
         self.unreadable_files = 0
 
@@ -82,10 +85,19 @@ class WalFileManager:
         store = self._store_of((await self._catalog.summary()).cluster_id)
         stored = await store.scan()
         known = {each.id async for each in self._catalog.files()}
+        unknown = (each for each in stored if each.id not in known)
+        readers = (self._record(store, unknown) for _ in range(_FOOTERS_AT_ONCE))
         unreadable = 0
-        for file in stored:
-            if file.id in known:
-                continue
+        for result in await asyncio.gather(*readers, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            unreadable += result
+        self.unreadable_files = unreadable
+
+    async def _record(self, store: StoredWal, files: Iterator[WalFile]) -> int:
+        """Returns how many were unreadable."""
+        unreadable = 0
+        for file in files:
             try:
                 partitions = await store.partitions(file.id)
             except RemoteResourceNotFoundError:
@@ -95,11 +107,13 @@ class WalFileManager:
                 logger.error("wal_file_unreadable", file=str(file.id), error=error.message)
             else:
                 await self._catalog.add(replace(file, partitions=partitions))
-        self.unreadable_files = unreadable
+        return unreadable
 
     async def sweep(self) -> None:
         """Asks the leaders of pinning partitions for reports, then deletes the released files."""
         self.summary = summary = await self._catalog.summary()
+        if not summary.files:
+            self.deletions.forget()  # another manager has deleted them
         if not summary.files or summary.suspended:
             return
         led: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
@@ -122,11 +136,15 @@ class WalFileManager:
             logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
 
     async def _delete(self, store: StoredWal) -> None:
+        async def delete(batch: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+            left = await store.delete_each(batch)
+            if gone := [each for each in batch if each not in left]:
+                await self._catalog.remove(gone)
+                self.deleted_files += len(gone)
+            return left
+
         files = [each.id async for each in self._catalog.files(deletable=True)]
-        for start in range(0, len(files), _BATCH_SIZE):
-            batch = files[start : start + _BATCH_SIZE]
-            await store.delete(batch)
-            await self._catalog.remove(batch)
-            self.deleted_files += len(batch)
-        if files:
-            logger.info("wal_files_deleted", files=len(files), highest_epoch=files[-1].epoch)
+        before = self.deleted_files
+        await self.deletions.run(files, delete)
+        if deleted := self.deleted_files - before:
+            logger.info("wal_files_deleted", files=deleted, highest_epoch=files[-1].epoch)

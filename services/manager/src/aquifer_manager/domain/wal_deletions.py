@@ -1,0 +1,101 @@
+"""Sends deletions of WAL files or mirror objects to the store, and tracks the objects that it keeps."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from typing import Final, Generic, NamedTuple, TypeVar
+
+import structlog
+from aquifer_core.health.findings import Finding, FindingCode
+
+logger = structlog.get_logger(__name__)
+
+_N = TypeVar("_N", bound=Hashable)
+
+_PER_REQUEST: Final = 250
+_REQUESTS_AT_ONCE: Final = 4
+_REPORTED_AFTER_PASSES: Final = 3
+
+Delete = Callable[[Sequence[_N]], Awaitable[Mapping[_N, str]]]
+"""Deletes objects, and returns the cause for each that is left."""
+
+
+class _Failure(NamedTuple):
+    first_pass: int
+    cause: str
+
+
+class Deletions(Generic[_N]):
+    """The deletions of one kind of object. One that cannot be deleted delays no other."""
+
+    def __init__(self, kind: str) -> None:
+        """`kind` names the objects in the plural."""
+        self._kind = kind
+        self._passes = 0
+        self._failed: dict[_N, _Failure] = {}
+        """Least recently tried first."""
+
+    @property
+    def undeletable(self) -> int:
+        """Objects whose last deletion failed."""
+        return len(self._failed)
+
+    def findings(self) -> list[Finding]:
+        """One, if objects have stayed for several passes."""
+        latest = self._passes - _REPORTED_AFTER_PASSES
+        kept = [each for each in self._failed.values() if each.first_pass <= latest]
+        if not kept:
+            return []
+        return [
+            FindingCode.WAL_FILES_UNDELETABLE.found(
+                "WAL files",
+                f"{len(kept)} of the {self._kind} cannot be deleted: {kept[0].cause}",
+                "remove the lock, lease, snapshot or policy that keeps them. The manager keeps trying",
+            )
+        ]
+
+    def forget(self) -> None:
+        """Drops all failures, when no object is left."""
+        self._failed.clear()
+
+    async def run(self, names: Sequence[_N], delete: Delete[_N]) -> None:
+        """Makes one pass over all objects that should go.
+
+        Those that failed before come last, and only while some of them go. A bucket that locks every
+        object therefore costs one more request per pass, however many it holds.
+
+        Raises:
+            AquiferError: A whole request failed. The pass ends early.
+        """
+        self._passes += 1
+        wanted = set(names)
+        self._failed = {name: each for name, each in self._failed.items() if name in wanted}
+        again = list(self._failed)
+        new = iter(_batches([each for each in names if each not in self._failed]))
+
+        async def send_new() -> None:
+            for batch in new:
+                await self._send(batch, delete)
+
+        senders = (send_new() for _ in range(_REQUESTS_AT_ONCE))
+        for error in await asyncio.gather(*senders, return_exceptions=True):
+            if error is not None:
+                raise error
+        for batch in _batches(again):
+            if not await self._send(batch, delete):
+                return
+
+    async def _send(self, batch: Sequence[_N], delete: Delete[_N]) -> int:
+        """Returns how many were deleted."""
+        causes = await delete(batch)
+        if new := [cause for name, cause in causes.items() if name not in self._failed]:
+            logger.warning("wal_deletion_failed", kind=self._kind, objects=len(new), error=new[0])
+        for name in batch:
+            known = self._failed.pop(name, None)
+            if name in causes:
+                first_pass = known.first_pass if known else self._passes
+                self._failed[name] = _Failure(first_pass, causes[name])
+        return len(batch) - len(causes)
+
+
+def _batches(names: Sequence[_N]) -> list[Sequence[_N]]:
+    return [names[at : at + _PER_REQUEST] for at in range(0, len(names), _PER_REQUEST)]
