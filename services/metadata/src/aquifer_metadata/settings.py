@@ -37,7 +37,7 @@ class ClusterSettings(Group):
     """Cluster management settings."""
 
     broker_lease_ms: PositiveInt = 9_000
-    """A broker that has not renewed its lease for this long loses its leadership. Unless this is set, stateless brokers get 6000: their work is cheap to move."""
+    """A broker that has not renewed its lease for this long loses its leadership. Unless this is set, stateless brokers get 7000, and renew every second."""
     lease_check_interval_s: PositiveFloat = 0.5
     """Interval between checks for expired leases."""
     watch_poll_s: PositiveFloat = 0.2
@@ -70,7 +70,7 @@ class ClusterSettings(Group):
     @property
     def stateless_lease_ms(self) -> int:
         """The lease of a stateless broker."""
-        return self.broker_lease_ms if "broker_lease_ms" in self.model_fields_set else 6_000
+        return self.broker_lease_ms if "broker_lease_ms" in self.model_fields_set else 7_000
 
 
 class RemoteLogSettings(Group):

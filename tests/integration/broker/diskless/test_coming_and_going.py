@@ -140,6 +140,39 @@ async def test_an_outage_of_storage_removes_no_broker_and_is_waited_out(cluster,
     assert await writes == [OK, OK]
 
 
+async def test_a_broker_without_metadata_refuses_clients_once_the_others_have_gone_on(
+    cluster, monkeypatch
+):
+    link = await cluster.enter(TcpProxy(int(cluster.metadata_address.split(":")[1])))
+    await cluster.start(
+        "c",
+        broker_rack="c",
+        **{"broker.stateless": "true", "aquifer.metadata.endpoints": link.address},
+    )
+    a, c, topic = cluster.nodes["a"], cluster.nodes["c"], await at(cluster, "c")
+    await eventually(
+        lambda: all(c.config.node_id in each.view.brokers for each in cluster.nodes.values())
+    )
+    await link.refuse()
+    monkeypatch.setattr(c._exclusion, "_is_lease_overdue", lambda: not link._is_accepting)
+    assert not await c._exclusion._is_unlisted()
+
+    await a.services.metadata.unregister_broker(c.config.node_id, c.view.broker_epoch)
+    with pytest.raises(asyncio.IncompleteReadError):
+        await topic.wire.receive_bytes()
+    with pytest.raises(asyncio.IncompleteReadError):
+        await write(await at(cluster, "c"))
+
+    link.resume()
+
+    async def is_written():
+        return await write(await at(cluster, "c")) is OK
+
+    await eventually(is_written, interval_s=0.2)
+    c.hurry.set()
+    await cluster.stop("c")
+
+
 async def test_a_stopping_broker_sends_every_kind_of_client_away(cluster, monkeypatch):
     monkeypatch.setattr(farewell, "_ANSWERING_S", 600)
     a, b = cluster.nodes.values()

@@ -47,7 +47,7 @@ async def test_expired_brokers_are_removed_and_the_manifest_is_still_exported(
 
 
 @pytest.mark.parametrize(
-    ("given", "lengths"), [({}, [9_000, 6_000]), ({"broker_lease_ms": 20_000}, [20_000] * 2)]
+    ("given", "lengths"), [({}, [9_000, 7_000]), ({"broker_lease_ms": 20_000}, [20_000] * 2)]
 )
 async def test_a_stateless_broker_has_a_shorter_lease_unless_one_is_set(
     metadata_dsn, given, lengths

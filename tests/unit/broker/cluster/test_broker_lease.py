@@ -92,3 +92,19 @@ async def test_a_replaced_process_stops_leading_before_its_next_heartbeat(
     await eventually(lambda: broker.view.broker_epoch < 0)
     assert broker.view.topic("t").partition(0).leader == 1
     assert not partitions.get("t", 0).is_leader
+
+
+async def test_a_withdrawal_keeps_the_epoch_and_is_undone_despite_a_lost_response() -> None:
+    metadata, told = ForgetfulMetadata(), Told()
+    async with BrokerLease(
+        metadata, BROKER, on_registered=told.epochs.append, on_superseded=told.stop
+    ) as lease:
+        metadata.answers_to_lose = 1
+        lease.set_withdrawn(True)
+        await eventually(lambda: metadata.brokers[1].is_withdrawn)
+        lease.set_withdrawn(False)
+        await eventually(lambda: not metadata.brokers[1].is_withdrawn)
+        assert told.epochs == [metadata.brokers[1].broker_epoch]
+
+        await metadata.go_away()
+        await eventually(lease.is_overdue)

@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Collection
 from typing import Final
 
-from aquifer_core.config.topic import is_coordinated
-
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.zones import has_coordinated_topics
 from aquifer_broker.protocol.channel import KafkaChannel
 from aquifer_broker.protocol.server import KafkaServer
 
@@ -42,8 +41,7 @@ async def send_clients_away(
                 return
             await asyncio.sleep(_STEP_S)
 
-    has_coordinated = any(is_coordinated(each.configs) for each in view.topics.values())
-    if hurry.is_set() or not (is_stateless or has_coordinated) or not connections():
+    if hurry.is_set() or not (is_stateless or has_coordinated_topics(view)) or not connections():
         return
     await view.wait_until(lambda: view.is_aside or not has_others(), _REFUSING_S)
     for each in connections():

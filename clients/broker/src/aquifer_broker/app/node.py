@@ -19,7 +19,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_core.config.topic import is_coordinated
-from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
@@ -33,6 +33,7 @@ from aquifer_rpc.clock_check import ClockCheck
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
 from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.app.exclusion import Exclusion
 from aquifer_broker.app.farewell import send_clients_away
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
@@ -102,6 +103,7 @@ class BrokerNode:
         self._plugins: Plugins | None = None
         self._security: Security
         self._made_services: BrokerServices | None = None
+        self._exclusion: Exclusion | None = None
         self._start_up: asyncio.Timeout | None = None
         self._running = AsyncExitStack()
 
@@ -209,9 +211,7 @@ class BrokerNode:
         await claim.release()
         for loop in (*parts.election_loops(base), services.producer_ids.loop):
             await enter(loop)
-        if components.withdrawal is not None:
-            components.withdrawal.announce = lease.set_withdrawn
-            await enter(components.withdrawal.loop)
+        await self._step_aside_when_unfit(starting, components, lease)
         await self._await_registration(lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
@@ -246,6 +246,24 @@ class BrokerNode:
         dirs = await on_disk(scratch.enter_context, scratch_dirs(self.config.log_dirs))
         self.config = self.config.started_as(await acquire_id(metadata.allocate_broker_id), dirs)
 
+    async def _step_aside_when_unfit(
+        self, starting: AsyncExitStack, components: Components, lease: BrokerLease
+    ) -> None:
+        if components.withdrawal is not None:
+            components.withdrawal.announce = lease.set_withdrawn
+            await starting.enter_async_context(components.withdrawal.loop)
+        self._exclusion = Exclusion(
+            node_id=self.config.node_id,
+            view=self.view,
+            servers=self.servers.values(),
+            peer=components.services.peers.peer,
+            is_lease_overdue=lease.is_overdue,
+        )
+        await starting.enter_async_context(self._exclusion.loop)
+
+    def _is_excluded(self) -> bool:
+        return self._exclusion is not None and self._exclusion.is_active
+
     async def _await_handover(self) -> None:
         """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
 
@@ -273,6 +291,7 @@ class BrokerNode:
         return (
             self._serving.is_set()
             and not self.stopping.is_set()
+            and not self._is_excluded()
             and any(online for *_, online in logs.log_dir_states())
             and rejoining.is_complete()
         )
@@ -339,6 +358,8 @@ class BrokerNode:
             frame: memoryview, client: Client
         ) -> Reply | Deferred[Reply] | None:
             await self._serving.wait()
+            if self._is_excluded():
+                raise UnavailableError("this broker is cut off from the metadata service")
             if not client.is_authenticated:
                 reply = await self._security.authenticator.admit(frame, client)
                 return reply or await dispatch(frame, client)

@@ -10,7 +10,6 @@ from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, find_metadata_topic
 from aquifer_core.cluster_metadata.wal import WalStore
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
 from aquifer_rpc.channel import Channel, connect
@@ -26,6 +25,7 @@ from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.storage_probe import probe_storage
 from aquifer_broker.diskless.store import PatientStore, connect_store
 from aquifer_broker.diskless.withdrawal import Need, Withdrawal
+from aquifer_broker.diskless.zones import has_coordinated_topics
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
@@ -111,9 +111,8 @@ def _log_dirs(base: Foundation) -> Need:
     """Copies of coordinated partitions need one that works."""
 
     def have_failed() -> bool:
-        return not any(online for *_, online in base.logs.log_dir_states()) and any(
-            is_coordinated(each.configs) for each in base.view.topics.values()
-        )
+        has_dir = any(online for *_, online in base.logs.log_dir_states())
+        return not has_dir and has_coordinated_topics(base.view)
 
     async def probe() -> None:
         if have_failed():

@@ -26,6 +26,8 @@ logger = structlog.get_logger(__name__)
 _ROUND_S: Final = 60.0
 _SILENCE_S: Final = 15.0
 _UNREGISTER_S: Final = 2.0
+# So that its shorter lease outlasts as long a stall of the service.
+_STATELESS_RENEWAL_S: Final = 1.0
 
 
 class ClusterWatch:
@@ -116,14 +118,23 @@ class BrokerLease:
             InvalidConfigurationError: A running process has this broker's id.
         """
         self._lease = await acquire_id(self._register)
+        interval_s = self._lease.lease_ms / 1000 / RENEWALS_PER_LEASE
+        if self._broker.is_stateless:
+            interval_s = min(interval_s, _STATELESS_RENEWAL_S)
         self._loop = SupervisedLoop(
             "broker lease",
             self._renew,
-            interval_s=self._lease.lease_ms / 1000 / RENEWALS_PER_LEASE,
+            interval_s=interval_s,
             backoff_max_s=1.0,
         )
         await self._running.enter_async_context(self._loop)
         return self
+
+    def is_overdue(self) -> bool:
+        """Whether it has not been renewed for its whole length."""
+        if self._loop is None or self._lease is None:
+            return False
+        return self._loop.seconds_since_success() > self._lease.lease_ms / 1000
 
     def set_withdrawn(self, is_withdrawn: bool) -> None:
         """Changes the registration, which keeps its epoch."""

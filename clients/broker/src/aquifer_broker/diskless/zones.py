@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.zones import by_zone, serving
-from aquifer_core.config.topic import DISKLESS_ENABLE, is_true
+from aquifer_core.config.topic import DISKLESS_ENABLE, is_coordinated, is_true
 from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.cluster.view import ClusterView
@@ -21,6 +21,11 @@ _ZONE: Final = re.compile(r"diskless_az=([^,;\s]+)")
 def is_diskless(topic: TopicInfo | None) -> bool:
     """Whether new records of a topic go to WAL files."""
     return topic is not None and is_true(topic.configs, DISKLESS_ENABLE)
+
+
+def has_coordinated_topics(view: ClusterView) -> bool:
+    """Whether the cluster has any."""
+    return any(is_coordinated(each.configs) for each in view.topics.values())
 
 
 def zone_of(client_id: str | None) -> str | None:
