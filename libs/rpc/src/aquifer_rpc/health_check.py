@@ -3,7 +3,7 @@
 python -m aquifer_rpc.health_check 127.0.0.1:7100
 """
 
-# Containers start this every few seconds. Aquifer's client and the generated messages would triple its cost.
+# Containers start this every few seconds. Aquifer's client and the generated messages would double its cost.
 import argparse
 import asyncio
 import codecs
@@ -52,7 +52,8 @@ async def _check(
 ) -> str | None:
     try:
         async with _channel(address, files, server_name) as channel:
-            response = await channel.unary_unary(_CHECK)(_request(service), timeout=deadline_s)
+            ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_CHECK)
+            response = await ask(_request(service), timeout=deadline_s)
     except grpc.aio.AioRpcError as error:
         problem = _file_problem(files) or f"{error.code().name}: {error.details()}"
     except (OSError, ValueError) as error:
