@@ -7,8 +7,7 @@ leader epoch when it changes.
 from collections.abc import Collection, Iterable
 from hashlib import blake2b
 
-from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
-from aquifer_core.journal.logs import COORDINATED_FEATURE
+from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo, PartitionInfo
 
 
 def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:

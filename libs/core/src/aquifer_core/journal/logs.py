@@ -2,9 +2,10 @@
 
 from typing import Final, NewType
 
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.ids import KafkaUuid
 
-COORDINATED_FEATURE: Final = "coordinated-topics"
+COORDINATED_FEATURE: Final = topology.COORDINATED_FEATURE
 
 KEY_BYTES: Final = 20
 
