@@ -3,7 +3,7 @@
 Covers DL-9, DL-23, DL-24, DL-25, DL-26, DL-27, DL-29 and DL-41.
 """
 
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -121,6 +121,21 @@ async def world(services, metadata_dsn, metadata_channel, cluster_stub):
         yield World(metadata_dsn, metadata_channel, storage, lease.cluster_id, topic_id)
 
 
+@asynccontextmanager
+async def with_manager(services, tmp_path, **settings):
+    """Runs a whole manager, and yields the command."""
+    roles = {
+        name: ManagerSettings.model_fields[name].default.model_copy(
+            update={"endpoints": getattr(services.admin, name)}
+        )
+        for name in ("metadata", "storage")
+    }
+    async with Manager(
+        ManagerSettings(data_dir=tmp_path / "manager", **roles, **settings)
+    ) as manager:
+        yield replace(services.admin, manager=f"127.0.0.1:{manager.server.port}")
+
+
 async def test_a_file_is_deleted_once_every_partition_has_released_it(world):
     shared, uncommitted = await world.upload(world.a, world.b), await world.upload(world.b)
     assert await world.swept() == {shared, uncommitted}
@@ -182,7 +197,9 @@ async def test_a_file_that_lands_again_after_its_deletion_is_deleted_again(world
     assert await world.swept() == set()
 
 
-async def test_an_undeletable_file_stays_recorded_and_keeps_no_other(world, monkeypatch):
+async def test_an_undeletable_file_is_reported_and_keeps_no_other(
+    world, services, tmp_path, monkeypatch
+):
     locked, _ = await world.upload(world.a), await world.upload(world.a)
     world.report(world.a)
 
@@ -195,6 +212,13 @@ async def test_an_undeletable_file_stays_recorded_and_keeps_no_other(world, monk
         patched.setattr(FilesystemObjectStore, "_unlink", unlink)
         for _ in range(4):
             assert await world.swept() == {locked}
+        async with with_manager(services, tmp_path, wal_interval_ms=50) as admin:
+
+            async def reported():
+                findings = (await admin.run("status", "--json")).document["findings"]
+                return [each for each in findings if each["code"] == "wal_files_undeletable"]
+
+            assert "immutable" in str(await eventually(reported))
     assert [each.id async for each in world.catalog.files()] == [locked]
     assert "immutable" in world.manager.deletions.findings()[0].cause
     assert await world.swept() == set()
@@ -364,14 +388,7 @@ async def test_scrub_finds_missing_and_corrupt_files(world, services, tmp_path):
     services.files("1-1-0")[0].unlink()
     (path,) = services.files("1-1-1")
     path.write_bytes(bytes(8) + path.read_bytes()[8:])
-    roles = {
-        name: ManagerSettings.model_fields[name].default.model_copy(
-            update={"endpoints": getattr(services.admin, name)}
-        )
-        for name in ("metadata", "storage")
-    }
-    async with Manager(ManagerSettings(data_dir=tmp_path / "manager", **roles)) as manager:
-        admin = replace(services.admin, manager=f"127.0.0.1:{manager.server.port}")
+    async with with_manager(services, tmp_path) as admin:
         outcome = await admin.run("scrub", "orders", "--json")
     assert outcome.code == 1
     assert [tuple(each.values()) for each in outcome.document["wal_findings"]] == [

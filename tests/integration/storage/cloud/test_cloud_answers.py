@@ -215,6 +215,19 @@ async def test_google_renews_a_token_in_the_background_and_survives_a_failure(
     assert {headers["Authorization"] for _, headers in server.requests} == {"Bearer granted"}
 
 
+async def test_googles_batch_has_a_result_for_each_object_in_any_order():
+    results = {2: "204 No Content", 0: "403 Forbidden", 3: "404 Not Found", 1: "404 Not Found"}
+    body = "".join(
+        f"--b\r\nContent-Type: application/http\r\nContent-ID: <response-{number}>\r\n\r\n"
+        f"HTTP/1.1 {status}\r\n\r\n{'No such object' * (number == 1)}\r\n"
+        for number, status in results.items()
+    )
+    answer = (200, {"Content-Type": "multipart/mixed; boundary=b"}, f"{body}--b--".encode())
+    with scripted(answer) as server:
+        async with cloud_store(gcs(server.url)) as store:
+            assert await store.delete_in_bulk(list("abcde")) == ["b", "c"]
+
+
 def document(**fields):
     return 200, JSON, json.dumps(fields).encode()
 

@@ -36,6 +36,7 @@ from aquifer_storage.adapters.cloud.errors import (
     translated,
     unavailable,
 )
+from aquifer_storage.adapters.cloud.gcs_batch import BATCH_TYPE, deletions, gone
 from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_surcharges
 from aquifer_storage.adapters.cloud.gcs_tokens import RenewedToken
 from aquifer_storage.adapters.cloud.options import GcsOptions
@@ -137,16 +138,17 @@ class GcsClient(CloudClient):
         self._bucket.delete_blob(key, **self._once)
 
     def remove_many(self, keys: Sequence[str]) -> list[str]:
-        with self._library.batch(raise_exception=False) as batch:  # of this thread only
-            for key in keys:
-                self.remove(key)
-        # The library has no public way to read a batch's responses.
-        return [
-            key
-            for key, answer in zip(keys, batch._responses, strict=True)
-            if answer.status_code in (200, 204)
-            or (answer.status_code == 404 and "No such object" in answer.text)
-        ]
+        response = self._session.post(
+            f"{self._endpoint}/batch/storage/v1",
+            data=deletions(f"/storage/v1{self._bucket.blob(key).path}" for key in keys),
+            headers={"Content-Type": BATCH_TYPE},
+            allow_redirects=False,
+            timeout=self._timeout,
+        )
+        if response.status_code != 200:
+            raise AnswerError(response.status_code, "", response.text)
+        numbers = gone(response.headers.get("Content-Type", ""), response.content)
+        return [key for number, key in enumerate(keys) if number in numbers]
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         listing = self._library.list_blobs(
