@@ -214,6 +214,23 @@ async def test_a_consumer_that_would_not_leave_its_read_replica_gets_none(cluste
     await eventually(is_read)
     await reader.wire.ask(ApiKey.API_VERSIONS, 0, {})
     await eventually(is_redirected)
+    # It has come back, so it may not know that broker.
+    assert (await reader.fetch(0, version=11, rack_id=rack)).error_code is MOVED
+    assert await is_redirected()
+
+
+async def test_a_producer_is_told_once_its_zone_has_a_broker(cluster):
+    home = cluster.any.view.topic("t").partition(0).leader
+    zone = cluster.any.view.brokers[home].rack
+    topic = await at(cluster, zone)
+    topic.wire.client_id = "app,diskless_az=c"
+    await until_written(topic)
+
+    await cluster.start("c", broker_rack="c", **{"broker.stateless": "true"})
+    await eventually(lambda: len(cluster.nodes[zone].view.brokers) == 3)
+
+    assert await write(topic) is MOVED
+    await until_written(topic)
 
 
 async def test_only_a_dead_stateless_broker_at_the_same_address_is_replaced(cluster):

@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 
@@ -33,6 +33,14 @@ class Authentication(Protocol):
         """The response to a token; None if authentication failed. `InvalidRequestError`: it is past a limit."""
 
 
+class Route(NamedTuple):
+    """Whether Metadata sends a producer to this broker in a leader epoch, and until which monotonic time it is refused."""
+
+    leader_epoch: int
+    is_here: bool
+    refused_until_s: float = 0.0
+
+
 class Client:
     """The client of a connection.
 
@@ -43,6 +51,8 @@ class Client:
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
         asked_versions: it has sent ApiVersions on this connection.
+        redirected: the partitions for which its last fetch without a leader epoch got another read replica.
+        routes: how its producer was routed, by coordinated partition.
         principal: None until the client has authenticated.
         sasl: the authentication in progress.
         expires_s: monotonic time by which the client must authenticate again.
@@ -65,7 +75,9 @@ class Client:
         "muted_until_s",
         "port",
         "principal",
+        "redirected",
         "remote_until_s",
+        "routes",
         "sasl",
     )
 
@@ -81,6 +93,8 @@ class Client:
         self.failed_fetches = 0
         self.is_broker = False
         self.asked_versions = False
+        self.redirected: set[object] = set()
+        self.routes: dict[tuple[bytes, int], Route] = {}
         self.hurried = False
         self.muted_until_s = 0.0
         self.remote_until_s = float("-inf")

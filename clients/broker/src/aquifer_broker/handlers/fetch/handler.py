@@ -162,6 +162,7 @@ class _ConsumerFetch:
             reader=call.client,
             has_zone=zone_of(call.request.client_id) is not None,
             listener=call.client.listener,
+            redirected=call.client.redirected,
             is_like_kafkajs=call.version == RACK_SINCE and not call.client.asked_versions,
         )
 

@@ -110,6 +110,7 @@ class FetchPass:
         has_zone: bool = False,
         listener: str = "",
         is_like_kafkajs: bool = False,
+        redirected: set[object] | None = None,
     ) -> None:
         """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
 
@@ -129,6 +130,7 @@ class FetchPass:
         self.lacks_downloads = False
         self.unsure: list[PartitionRead] = []
         self._is_like_kafkajs = is_like_kafkajs
+        self._redirected = set() if redirected is None else redirected
         self._has_waited = False
         self._has_zone = has_zone
         self._listener = listener
@@ -338,4 +340,11 @@ class FetchPass:
                 read.preferred_replica = None if chosen == hosted.info.leader else chosen
         elif services.config.replica_selector or log.config.diskless_enable:
             read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
-        return read.preferred_replica is not None
+        if read.preferred_replica is None:
+            return False
+        if log.config.is_coordinated and read.target.current_leader_epoch < 0:
+            # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
+            self._redirected ^= {read.target.topic}
+            if read.target.topic not in self._redirected:
+                read.preferred_replica, read.error = None, ErrorCode.not_leader_or_follower
+        return True

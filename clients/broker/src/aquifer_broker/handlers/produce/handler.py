@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
 from aquifer_rpc.telemetry.sampling import current_rule
 from kio.schema.errors import ErrorCode
@@ -25,6 +26,7 @@ from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
+from aquifer_broker.handlers.produce.moves import has_moved
 from aquifer_broker.handlers.produce.tracing import ProduceSampler, ProduceTrace
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
@@ -60,6 +62,7 @@ class _Target(NamedTuple):
     key: TopicKey
     topic: TopicInfo | ErrorCode
     is_diskless: bool = False
+    is_coordinated: bool = False
 
 
 class ProduceHandler:
@@ -86,8 +89,7 @@ class ProduceHandler:
         diskless = DisklessWrites(self._services, call.client, admission, span)
         appends = (
             self._append(
-                body,
-                version,
+                call,
                 target,
                 data,
                 admission=admission,
@@ -139,8 +141,7 @@ class ProduceHandler:
 
     async def _append(
         self,
-        body: ProduceRequest,
-        version: int,
+        call: Call[ProduceRequest],
         target: _Target,
         data: PartitionProduceData,
         *,
@@ -148,7 +149,8 @@ class ProduceHandler:
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> _Outcome:
-        key, hosted = target.key, self._leader_or_refusal(body.acks, target, data)
+        body, version = call.body, call.version
+        key, hosted = target.key, self._leader_or_refusal(call, target, data)
         if isinstance(hosted, ErrorCode):
             return refused(data.index, hosted)
         assert data.records is not None
@@ -191,24 +193,28 @@ class ProduceHandler:
         if (topic.name if topic else key) in INTERNAL_TOPICS:
             return _Target(key, ErrorCode.invalid_topic_exception)
         if topic is not None:
-            return _Target(key, topic, is_diskless(topic))
+            return _Target(key, topic, is_diskless(topic), is_coordinated(topic.configs))
         if isinstance(key, str):
             return _Target(key, ErrorCode.unknown_topic_or_partition)
         return _Target(key, ErrorCode.unknown_topic_id)
 
     def _leader_or_refusal(
-        self, acks: int, target: _Target, data: PartitionProduceData
+        self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
     ) -> Partition | TopicInfo | ErrorCode:
         """A diskless partition needs no leader here, and yields its topic."""
-        if acks not in _ACKS:
+        if call.body.acks not in _ACKS:
             return ErrorCode.invalid_required_acks
         if data.records is None:
             return ErrorCode.invalid_record
         topic = target.topic
         if not isinstance(topic, TopicInfo):
             return topic
-        if target.is_diskless and topic.partition(data.index) is not None:
-            is_sent_away = self._services.sends_away(topic, data.index)
+        if target.is_diskless and (info := topic.partition(data.index)) is not None:
+            # With acks=0 a refusal would lose the batch.
+            is_sent_away = call.body.acks != 0 and (
+                self._services.sends_away(topic, data.index)
+                or (target.is_coordinated and has_moved(self._services, call, topic, info))
+            )
             return ErrorCode.not_leader_or_follower if is_sent_away else topic
         return self._services.partitions.leader(topic.name, data.index)
 
