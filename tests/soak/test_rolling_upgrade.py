@@ -1,6 +1,6 @@
-"""A rolling upgrade from 0.1.0 under load, in the order of docs/install/upgrading.md, loses nothing.
+"""Rolling upgrades under load, in the order of docs/install/upgrading.md, lose nothing.
 
-AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of that release with its .venv; otherwise one is built under build/.
+The releases are built under build/, unless AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of 0.1.0 with its .venv.
 """
 
 import asyncio
@@ -17,9 +17,10 @@ import psutil
 import pytest
 from aquifer_standalone.ports import LOOPBACK, hold_port
 from aquifer_standalone.readiness import grpc_serving
-from aquifer_standalone.stack import Stack
+from aquifer_standalone.stack import STATELESS, Stack
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.clients.kafka_traffic import assert_same, consume
 from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.deployment.main_job import aquifer_command, succeed
@@ -27,17 +28,16 @@ from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually
 from fixtures.stack.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
 from fixtures.stack.tiered_topic import TieredTopic
+from matrix.clients import ZONE
+from matrix.cluster import COORDINATED
+from matrix.fleet import running_fleet
+from matrix.libraries import current_libraries
+from matrix.report import errors, stalls
 
-RELEASE = "c2cb63b"
+RELEASE_0_1, RELEASE_0_3 = "c2cb63b", "6c16e058"
 BROKERS = (1, 2, 3)
-ORDER = (
-    "metadata",
-    "metadata-2",
-    "storage",
-    "storage-2",
-    "manager",
-    *(f"broker-{n}" for n in BROKERS),
-)
+SERVICES = ("metadata", "metadata-2", "storage", "storage-2", "manager")
+BROKER_NAMES = tuple(f"broker-{n}" for n in BROKERS)
 DEADLINE_S = 240
 PACE = {"record_pause_s": 0.04, "pass_pause_s": 3.0}
 TOPIC_CONFIG = {
@@ -75,7 +75,8 @@ class UpgradingSuite(RunningSuite):
             self._current[process.name] = stack.supervisor.child(process.name).spec
         self._add_replica("metadata")
         self._add_replica("storage")
-        specs = [self._as_released(s) if s.name in ORDER else s for s in self._current.values()]
+        ours = (*SERVICES, *stack.coordinators, *BROKER_NAMES)
+        specs = [self._as_released(s) if s.name in ours else s for s in self._current.values()]
         stack.supervisor = Supervisor(specs, data_dir=self._settings.data_dir)
         async with stack:
             self._started.set()
@@ -113,23 +114,21 @@ class UpgradingSuite(RunningSuite):
         )
 
 
-@pytest.fixture
-def released():
-    if given := os.environ.get("AQUIFER_TEST_RELEASED_CHECKOUT"):
+def checkout_of(release):
+    if release == RELEASE_0_1 and (given := os.environ.get("AQUIFER_TEST_RELEASED_CHECKOUT")):
         return Path(given).resolve()
-    folder = ROOT / "build" / f"released-{RELEASE}"
+    folder = ROOT / "build" / f"released-{release}"
     if not (folder / ".venv/installed").exists():
         folder.mkdir(parents=True, exist_ok=True)
-        archive = subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT)
+        archive = subprocess.check_output(["git", "archive", release], cwd=ROOT)
         subprocess.run(["tar", "-xf", "-"], input=archive, cwd=folder, check=True)
         subprocess.run(["make", "setup"], cwd=folder, check=True)
     return folder
 
 
-@pytest.fixture
-def cluster(tmp_path, released):
+def upgrading(release, data_dir, **more):
     settings = quick_settings(
-        tmp_path,
+        data_dir,
         brokers=len(BROKERS),
         manager={
             "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
@@ -137,10 +136,23 @@ def cluster(tmp_path, released):
         },
         broker={"log.retention.check.interval.ms": "1000"},
     )
-    suite = UpgradingSuite(settings, released)
+    suite = UpgradingSuite(replace(settings, **more), checkout_of(release))
     suite.start()
     yield suite
     suite.stop()
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    yield from upgrading(RELEASE_0_1, tmp_path)
+
+
+@pytest.fixture
+def coordinated(tmp_path):
+    """A broker with a disk, and two stateless ones in the clients' zone."""
+    stateless = {**STATELESS, "broker.rack": ZONE}
+    brokers = {1: {"broker.rack": "a"}, 2: stateless, 3: stateless}
+    yield from upgrading(RELEASE_0_3, tmp_path, coordinators=2, broker_overrides=brokers)
 
 
 async def wait_for_progress(topic, traffic):
@@ -165,7 +177,8 @@ async def test_nothing_is_lost_duplicated_or_changed(cluster):
     for number, topic in zip(BROKERS, topics, strict=True):
         await topic.create(TOPIC_CONFIG, leaders=[number])
     offset = partial(asyncio.to_thread, group_offset, cluster.bootstrap, topics[0].name)
-    steps = [cluster.migrate, *(partial(cluster.upgrade, name) for name in ORDER)]
+    order = (*SERVICES, *BROKER_NAMES)
+    steps = [cluster.migrate, *(partial(cluster.upgrade, name) for name in order)]
     with ExitStack() as running:
         load = [
             running.enter_context(SteadyTraffic(cluster.bootstrap, t.name, **PACE)) for t in topics
@@ -188,4 +201,35 @@ async def test_nothing_is_lost_duplicated_or_changed(cluster):
         await succeed(aquifer("segments", "verify", "--topic", topic.name))
         await succeed(aquifer("scrub", topic.name))
     assert not [each.name for each in cluster.stack.supervisor.status() if each.restarts]
+    assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
+
+
+async def test_coordinated_topics_are_served_throughout(coordinated):
+    """An idempotent producer shows duplicates; the fleet adds zones, groups and transactions."""
+    cluster, stack = coordinated, coordinated.stack
+    config = COORDINATED | {"segment.bytes": TOPIC_CONFIG["segment.bytes"]}
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    await asyncio.wrap_future(admin.create_topics([NewTopic("steady", 1, config=config)])["steady"])
+    libraries = [
+        each for each in await current_libraries() if each.name in ("java-4", "librdkafka")
+    ]
+    active = await eventually(stack.active_coordinator, DEADLINE_S)
+    standby_first = sorted(stack.coordinators, key=lambda name: name == active)
+    order = (*SERVICES, *standby_first, *BROKER_NAMES)
+    steps = {"migrate": cluster.migrate} | {name: partial(cluster.upgrade, name) for name in order}
+    logs = stack.settings.data_dir / "logs"
+    async with running_fleet(libraries, cluster.bootstrap, logs, topic_config=config) as fleet:
+        with SteadyTraffic(cluster.bootstrap, "steady", **PACE) as traffic:
+            for name, step in steps.items():
+                await fleet.go_through(name, step)
+                await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
+        assert not await fleet.lost_records(cluster.bootstrap)
+    assert not stalls(fleet.outcomes) + errors(fleet.outcomes)
+
+    acked = traffic.acked
+    assert [record.offset for record in acked] == list(range(len(acked)))
+    assert_same(await asyncio.to_thread(consume, cluster.bootstrap, "steady", len(acked)), acked)
+    assert any("steady" in key for key in stack.object_sizes()), "nothing was tiered"
+    await succeed(aquifer_command(stack.address)("segments", "verify", "--topic", "steady"))
+    assert not [each.name for each in stack.supervisor.status() if each.restarts]
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
