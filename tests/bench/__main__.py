@@ -1,10 +1,11 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
+python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
 AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far` and `kafka`.
@@ -44,6 +45,7 @@ from bench.new_broker import measure as measure_new_broker
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
+from bench.stores import PARTS as STORE_PARTS
 from bench.tracing import measure as measure_tracing
 from bench.transactions import measure as measure_transactions
 from rich.console import Console
@@ -65,6 +67,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
+    "stores": dict(STORE_PARTS),
     "coordinator": {"": measure_coordinator},
     "new_broker": {"": measure_new_broker},
     "transactions": {"": measure_transactions},
@@ -89,6 +92,7 @@ LONG = frozenset(
         "far",
         "growth",
         "manager",
+        "stores",
         "tracing",
         "transactions",
     }

@@ -14,11 +14,15 @@ _PROCESSES = multiprocessing.get_context("spawn")
 
 
 class Model(NamedTuple):
-    """Delay per request and bandwidth per connection; one request in `slow_one_in` takes ten times as long."""
+    """Delay per request and bandwidth per connection; one request in `slow_one_in` takes ten times as long.
+
+    With `only_wal_puts`, the slow ones are drawn from the uploads of WAL files.
+    """
 
     delay_s: float
     bytes_per_s: float
     slow_one_in: int = 0
+    only_wal_puts: bool = False
 
 
 NEAR = Model(0, float("inf"))
@@ -33,6 +37,7 @@ class Relay:
         self._model = _PROCESSES.Array("d", NEAR, lock=False)
         self._gets = _PROCESSES.Value("q")
         self._received = _PROCESSES.Value("q")
+        self._wal_puts = _PROCESSES.Array("q", 2, lock=False)
 
     def use(self, model):
         self._model[:] = model
@@ -40,6 +45,10 @@ class Relay:
     def counts(self):
         """GET requests, including listings, and response bytes so far."""
         return self._gets.value, self._received.value
+
+    def wal_puts(self):
+        """PUT requests for WAL files so far, and the different files among them."""
+        return tuple(self._wal_puts)
 
     @contextmanager
     def forwarding_to(self, port):
@@ -53,15 +62,20 @@ class Relay:
                 process.join()
 
     def _serve(self, port):
-        self._random, self._factors = random.Random(1), []
+        self._random, self._factors, self._wal_files = random.Random(1), [], set()
         while True:
             client, _ = self._listener.accept()
             threading.Thread(target=self._connect, args=(client, port), daemon=True).start()
 
     def _begin_request(self, head):
         """Count a request and return its model. Slow ones are drawn without replacement."""
-        delay_s, bytes_per_s, one_in = self._model
+        delay_s, bytes_per_s, one_in, only_wal_puts = self._model
         with self._gets.get_lock():
+            if head.startswith(b"PUT ") and b"/wal/" in head:
+                self._wal_files.add(head.split()[1])
+                self._wal_puts[:] = self._wal_puts[0] + 1, len(self._wal_files)
+            elif only_wal_puts:
+                one_in = 0
             self._gets.value += head.startswith(b"GET ") and b"/_aquifer/" not in head
             if one_in and not self._factors:
                 self._factors = [_SLOW_FACTOR] + [1] * (int(one_in) - 1)
