@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -42,6 +42,7 @@ from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.new_broker import measure as measure_new_broker
+from bench.pauses import measure as measure_pauses
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
@@ -70,6 +71,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "stores": dict(STORE_PARTS),
     "coordinator": {"": measure_coordinator},
     "new_broker": {"": measure_new_broker},
+    "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
@@ -89,6 +91,7 @@ LONG = frozenset(
         "everyday",
         "metadata_topic",
         "new_broker",
+        "pauses",
         "far",
         "growth",
         "manager",
