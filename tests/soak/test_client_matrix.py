@@ -9,7 +9,7 @@ from matrix.libraries import all_libraries
 from matrix.report import errors, pause_table, stalls
 from matrix.run import ERRORS_ON_KAFKA, assert_no_client_notices
 
-MAX_ROUNDS = 20
+MAX_ROUNDS = 30
 BOOTSTRAP_ONCE_BY_DEFAULT = {"java-3", "aiokafka", "aiokafka-0.12", "kafka-python"}
 
 
@@ -42,7 +42,8 @@ async def test_excused_errors_occur_on_apache_kafka(kafka_installation, tmp_path
         running_fleet(libraries, kafka.bootstrap, kafka.log_dir, topic_config={}) as fleet,
     ):
         for _ in range(MAX_ROUNDS):
-            for name in ("rollout", "kill", "heal"):
+            wants_kill = any(event == "kill" for event, _, _ in missing)
+            for name in ("kill", "heal") if wants_kill else ("rollout",):
                 await fleet.go_through(name, getattr(kafka, name))
             missing -= {
                 (each.event, each.client.library, each.client.role)
