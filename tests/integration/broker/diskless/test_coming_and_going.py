@@ -5,6 +5,7 @@ import time
 import uuid
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 from aquifer_admin.health.replicas import withdrawal_findings
@@ -229,7 +230,16 @@ async def test_a_producer_is_told_once_its_zone_has_a_broker(cluster):
     await cluster.start("c", broker_rack="c", **{"broker.stateless": "true"})
     await eventually(lambda: len(cluster.nodes[zone].view.brokers) == 3)
 
-    assert await write(topic) is MOVED
+    data = [{"name": "t", "partition_data": [{"index": 0, "records": client_batch()}]}]
+    request = {"acks": -1, "timeout": timedelta(seconds=55), "topic_data": data}
+    response = await topic.wire.ask(ApiKey.PRODUCE, 12, request)
+    [refused], [named], c = (
+        response.responses[0].partition_responses,
+        response.node_endpoints,
+        cluster.nodes["c"],
+    )
+    assert (refused.error_code, refused.current_leader.leader_id) == (MOVED, c.config.node_id)
+    assert (named.node_id, named.port) == (c.config.node_id, c.port("PLAINTEXT"))
     await until_written(topic)
 
 

@@ -39,8 +39,8 @@ from aquifer_admin.health.replicas import (
     is_under_replicated,
     move_findings,
     replica_findings,
-    withdrawal_findings,
     unhealthy_partitions,
+    withdrawal_findings,
 )
 from aquifer_admin.health.tiering import (
     TieringTotals,

@@ -3,6 +3,7 @@
 v5   The response has the log start offset.
 v7   Batches may use zstd.
 v8   The response has an error message and names the invalid records (KIP-467).
+v10  A refusal may name the leader (KIP-951). It does for coordinated partitions.
 v12  A transactional batch adds its partition to the transaction (KIP-890).
 v13  Topics are named by id (KIP-516).
 """
@@ -26,7 +27,7 @@ from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
-from aquifer_broker.handlers.produce.moves import has_moved
+from aquifer_broker.handlers.produce.moves import has_moved, named_endpoints, sent_away
 from aquifer_broker.handlers.produce.tracing import ProduceSampler, ProduceTrace
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
@@ -114,7 +115,9 @@ class ProduceHandler:
             return None
         # A deferred response must not keep the request's records in memory.
         topics = [(key_of(each, version), len(each.partition_data)) for each in body.topic_data]
-        respond = partial(self._response, topics, outcomes, sequenced_batches(body, version))
+        respond = partial(
+            self._response, call.client.listener, topics, outcomes, sequenced_batches(body, version)
+        )
         if traced is not None:
             respond = partial(traced.end_with, respond)
         if commits or stored is not None:
@@ -130,6 +133,7 @@ class ProduceHandler:
 
     def _response(
         self,
+        listener: str,
         topics: Sequence[tuple[TopicKey, int]],
         outcomes: Sequence[_Outcome],
         batches: Sequence[SequencedBatch],
@@ -137,7 +141,12 @@ class ProduceHandler:
         results = [each() if callable(each) else each for each in outcomes]
         self._gaps.propagate_errors(batches, results)
         rest = iter(results)
-        return {"responses": [topic_response(key, [*islice(rest, count)]) for key, count in topics]}
+        response: ProduceResponse = {
+            "responses": [topic_response(key, [*islice(rest, count)]) for key, count in topics]
+        }
+        if named := named_endpoints(self._services, listener, results):
+            response["node_endpoints"] = named
+        return response
 
     async def _append(
         self,
@@ -152,7 +161,7 @@ class ProduceHandler:
         body, version = call.body, call.version
         key, hosted = target.key, self._leader_or_refusal(call, target, data)
         if isinstance(hosted, ErrorCode):
-            return refused(data.index, hosted)
+            return self._refusal(call, target, data.index, hosted)
         assert data.records is not None
         try:
             admission.check_repeats(key, data.index)
@@ -187,6 +196,19 @@ class ProduceHandler:
         if acks_all:
             commits.add(hosted, info.last_offset, epoch, partial(_after_replication, appended))
         return appended
+
+    def _refusal(
+        self, call: Call[ProduceRequest], target: _Target, index: int, code: ErrorCode
+    ) -> PartitionResponse:
+        topic = target.topic
+        if (
+            code is ErrorCode.not_leader_or_follower
+            and isinstance(topic, TopicInfo)
+            and target.is_coordinated
+            and (info := topic.partition(index))
+        ):
+            return sent_away(self._services, call, topic, info)
+        return refused(index, code)
 
     def _target(self, key: TopicKey) -> _Target:
         topic = self._services.find_topic(key)

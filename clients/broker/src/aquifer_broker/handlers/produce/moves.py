@@ -1,15 +1,18 @@
 """Tells a producer that Metadata now names another broker for its coordinated partition."""
 
 import time
+from collections.abc import Iterable
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
+from kio.schema.errors import ErrorCode
 
 from aquifer_broker.diskless.zones import brokers_by_zone, named_rack, zone_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Route
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.produce import NodeEndpoint, PartitionResponse, refused
 
 # Covers the requests in flight, which keep their order. A client that refreshes only on a timer is then served again.
 _REFUSAL_S: Final = 1.0
@@ -28,6 +31,32 @@ def has_moved(services: BrokerServices, call: Call, topic: TopicInfo, info: Part
         until_s = time.monotonic() + _REFUSAL_S if has_left else 0.0
         route = routes[key] = Route(info.leader_epoch, is_here, until_s)
     return route.refused_until_s > 0 and time.monotonic() < route.refused_until_s
+
+
+def sent_away(
+    services: BrokerServices, call: Call, topic: TopicInfo, info: PartitionInfo
+) -> PartitionResponse:
+    """A refusal that names the leader (KIP-951). Some clients refresh their metadata only every few seconds."""
+    response = refused(info.partition, ErrorCode.not_leader_or_follower)
+    broker = services.view.brokers.get(_leader_for(services, call, topic, info))
+    if broker is not None and broker.alive and broker.endpoint(call.client.listener):
+        response["current_leader"] = {
+            "leader_id": broker.broker_id,
+            "leader_epoch": info.leader_epoch,
+        }
+    return response
+
+
+def named_endpoints(
+    services: BrokerServices, listener: str, results: Iterable[PartitionResponse]
+) -> list[NodeEndpoint]:
+    """The addresses of the leaders that refusals name."""
+    ids = {each["current_leader"]["leader_id"] for each in results if "current_leader" in each}
+    return [
+        {"node_id": each, "host": found.host, "port": found.port, "rack": broker.rack or None}
+        for each in sorted(ids)
+        if (broker := services.view.brokers.get(each)) and (found := broker.endpoint(listener))
+    ]
 
 
 def _leader_for(services: BrokerServices, call: Call, topic: TopicInfo, info: PartitionInfo) -> int:

@@ -37,6 +37,11 @@ class RecordError(TypedDict):
     batch_index_error_message: str
 
 
+class CurrentLeader(TypedDict):
+    leader_id: int
+    leader_epoch: int
+
+
 class PartitionResponse(TypedDict):
     index: int
     error_code: ErrorCode
@@ -45,6 +50,7 @@ class PartitionResponse(TypedDict):
     log_start_offset: NotRequired[int]
     record_errors: Sequence[RecordError]
     error_message: NotRequired[str | None]
+    current_leader: NotRequired[CurrentLeader]
 
 
 class TopicResponse(TypedDict):
@@ -53,8 +59,16 @@ class TopicResponse(TypedDict):
     partition_responses: Sequence[PartitionResponse]
 
 
+class NodeEndpoint(TypedDict):
+    node_id: int
+    host: str
+    port: int
+    rack: str | None
+
+
 class ProduceResponse(TypedDict):
     responses: Sequence[TopicResponse]
+    node_endpoints: NotRequired[Sequence[NodeEndpoint]]
 
 
 def key_of(topic: TopicProduceData, version: int) -> TopicKey:
