@@ -127,5 +127,6 @@ def test_the_dockerfile_in_a_members_folder_builds_its_target(target):
 def test_the_generated_dockerfiles_are_current():
     generated = runpy.run_path(str(ROOT / "deploy/docker/split_dockerfile.py"))["split"]()
     # The Strimzi example extends a Kafka image.
-    found = set(ROOT.glob("*/*/Dockerfile")) - {ROOT / "deploy/strimzi/Dockerfile"}
+    found = {each for each in ROOT.glob("*/*/Dockerfile") if each.parents[1].name != "build"}
+    found.remove(ROOT / "deploy/strimzi/Dockerfile")
     assert {path: path.read_text() for path in found} == generated
