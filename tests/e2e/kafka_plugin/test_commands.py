@@ -140,6 +140,8 @@ async def test_copies_that_fail_are_a_finding_whatever_the_cause(
         assert "COPY_FAILING" in reasons(await operator.json("why", topic.name))
     await topic.until_offsets(tiered=1)
     await operator.until(is_well, "status")
+    # If Kafka could not clean up a failed copy, it tries again only once the segments before it expire.
+    await topic.delete()
 
 
 async def test_lost_objects_and_lost_metadata_are_found(operator, kafka_suite, kafka_topics):

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from typing import cast
 
 import pytest
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
@@ -42,6 +43,7 @@ async def fetch(
     services = cast(
         BrokerServices,
         SimpleNamespace(
+            view=ClusterView(),
             partitions=tiered.partitions,
             remote=tiered.tiering.remote_log,
             response_budget=ResponseBudget(1 << 30),
