@@ -122,7 +122,9 @@ async def test_copies_that_fail_are_a_finding_whatever_the_cause(
     )
     await topic.produce(records_of(2))
     await operator.until_finding("tiering_paused", topic.name, *operator.asking)
-    assert "COPY_DISABLED" in reasons(await operator.json("why", topic.name, *operator.asking))
+    await operator.until(
+        lambda found: "COPY_DISABLED" in reasons(found), "why", topic.name, *operator.asking
+    )
 
     # Kafka fails on it before it calls the plugin.
     folder = topic.folder()
@@ -137,7 +139,7 @@ async def test_copies_that_fail_are_a_finding_whatever_the_cause(
         await topic.produce(records_of(1, seed=1))
         finding = await operator.until_finding("tiering_failing", "UNAVAILABLE")
         assert finding["partitions"] == [{"topic": topic.name, "partition": 0}]
-        assert "COPY_FAILING" in reasons(await operator.json("why", topic.name))
+        await operator.until(lambda found: "COPY_FAILING" in reasons(found), "why", topic.name)
     await topic.until_offsets(tiered=1)
     await operator.until(is_well, "status")
     # If Kafka could not clean up a failed copy, it tries again only once the segments before it expire.
