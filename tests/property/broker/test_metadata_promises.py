@@ -29,7 +29,7 @@ async def join(metadata, broker_id, rack, features):
     return broker
 
 
-async def described(view, zone):
+async def described(view, zone, pace=None):
     """The listed brokers by id, and the partitions by topic and number."""
     handler = MetadataHandler(SimpleNamespace(view=view, config=SimpleNamespace(node_id=1)), None)
     response = await handler(
@@ -38,7 +38,7 @@ async def described(view, zone):
             request=SimpleNamespace(client_id=zone and f"app,diskless_az={zone}-StreamThread-1"),
             body=SimpleNamespace(topics=None),
             allows_topic=None,
-            pace=Pace.alone(),
+            pace=pace or Pace.alone(),
         )
     )
     brokers = {each["node_id"]: each for each in response["brokers"]}
@@ -92,3 +92,20 @@ async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(seed):
         else:
             more = () if view.brokers[broker.broker_id].is_withdrawn else (WITHDRAWN_FEATURE,)
             await metadata.register_broker(replace(broker, features=broker.features + more))
+
+
+async def test_a_broker_that_leaves_during_a_request_is_no_leader_in_its_response():
+    metadata, view = InMemoryClusterMetadata(), ClusterView()
+    for broker_id in (1, 2):
+        await join(metadata, broker_id, "", HOME_FEATURES)
+    await metadata.create_topics([NewTopic(name="t", num_partitions=2, configs=COORDINATED)])
+    view.apply(await snapshot(metadata))
+
+    async def leave():
+        await stop(metadata, 2)
+        view.apply(await snapshot(metadata))
+
+    pace = SimpleNamespace(map=Pace.alone().map, pause=leave)
+    brokers, partitions = await described(view, None, pace)
+
+    assert {each["leader_id"] for each in partitions.values()} == brokers.keys() == {1}

@@ -74,8 +74,13 @@ class MetadataHandler:
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
-        topics = await self._topics(call)  # first, so that a leader that is new by then is listed
-        brokers = self._brokers(call.client.listener)
+        while True:
+            before = view.brokers
+            topics = await self._topics(call)
+            brokers = self._brokers(call.client.listener)
+            # The view can change at each pause, and KafkaJS waits five minutes for a leader that is not listed.
+            if view.brokers is before or _lists_leaders(brokers, topics):
+                break
         return {
             "brokers": brokers,
             "cluster_id": view.cluster_id,
@@ -279,6 +284,11 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
         "port": endpoint.port,
         "rack": broker.rack or None,
     }
+
+
+def _lists_leaders(brokers: Sequence[dict[str, Any]], topics: Sequence[dict[str, Any]]) -> bool:
+    listed = {NO_LEADER, *(each["node_id"] for each in brokers)}
+    return all(each["leader_id"] in listed for topic in topics for each in topic["partitions"])
 
 
 def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
