@@ -4,8 +4,8 @@ import pytest
 from matrix.libraries import current_libraries
 from matrix.run import EVENTS, assert_no_client_notices
 
-# The soak test has them. After a kill, kafka-python's consumer sometimes reports a refused connection.
-LEFT_OUT = {"crash", "kill"}
+# The soak test has it. To clients it is a kill whose address soon responds again.
+LEFT_OUT = {"crash"}
 
 
 @pytest.mark.alone

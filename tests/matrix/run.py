@@ -22,6 +22,7 @@ EVENTS = {
 ERRORS_ON_KAFKA = {
     "rollout": {("kafka-go", "producer"), ("kafka-go", "consumer")},
     "kill": {
+        ("kafka-python", "consumer"),
         ("kafkajs", "producer"),
         ("sarama", "producer"),
         ("sarama", "consumer"),

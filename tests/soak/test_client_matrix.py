@@ -9,7 +9,8 @@ from matrix.libraries import all_libraries
 from matrix.report import errors, pause_table, stalls
 from matrix.run import ERRORS_ON_KAFKA, assert_no_client_notices
 
-MAX_ROUNDS = 30
+# kafka-python's error has needed ten kills.
+MAX_ROUNDS = 100
 BOOTSTRAP_ONCE_BY_DEFAULT = {"java-3", "aiokafka", "aiokafka-0.12", "kafka-python"}
 
 
