@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from functools import lru_cache
 from itertools import count
 from typing import Final
 
@@ -24,6 +25,8 @@ __all__ = ["GrpcWalStore"]
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
 _SCAN_DEADLINE_S: Final = 600.0
+# A broker names the same partitions in every file.
+_named: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
 
 
 class GrpcWalStore:
@@ -97,9 +100,8 @@ class GrpcWalStore:
     ) -> AsyncGenerator[object, None]:
         header = pb.WalFileHeader(cluster_id=self._cluster_id, name=str(file))
         for partition, batches in sections:
-            header.sections.add(
-                topic_id_partition=tip_to_pb(partition), size_bytes=sum(map(len, batches))
-            )
+            section = header.sections.add(size_bytes=sum(map(len, batches)))
+            section.topic_id_partition.CopyFrom(_named(partition))
         yield pb.PutWalFileRequest(header=header).SerializeToString()
         position = 0
         for group in _grouped(sections):

@@ -4,12 +4,24 @@ import base64
 import binascii
 import os
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import ClassVar, Self
 
 from aquifer_core.errors import InvalidRequestError
 
 _UUID_BYTES = 16
 _UUID_TEXT_LENGTH = 22
+
+
+# A message names the same topic once for each partition.
+@lru_cache(maxsize=1024)
+def _decoded(text: str) -> bytes:
+    return base64.b64decode(text + "==", altchars=b"-_", validate=True)
+
+
+@lru_cache(maxsize=1024)
+def _encoded(raw: bytes) -> str:
+    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode("ascii")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -50,12 +62,12 @@ class KafkaUuid:
                 f"{text!r} is not a uuid: expected 22 characters of URL-safe base64"
             )
         try:
-            return cls(base64.b64decode(text + "==", altchars=b"-_", validate=True))
+            return cls(_decoded(text))
         except (binascii.Error, ValueError) as error:
             raise InvalidRequestError(f"{text!r} is not a uuid: {error}") from error
 
     def __str__(self) -> str:
-        return base64.urlsafe_b64encode(self.raw).rstrip(b"=").decode("ascii")
+        return _encoded(bytes(self.raw))
 
 
 KafkaUuid.ZERO = KafkaUuid(bytes(_UUID_BYTES))
@@ -79,6 +91,12 @@ class TopicIdPartition:
 
     def __str__(self) -> str:
         return f"{self.topic_id}:{self.topic}-{self.partition}"
+
+
+@lru_cache(maxsize=1 << 15)
+def shared_partition(topic_id: bytes, topic: str, partition: int) -> TopicIdPartition:
+    """One object for each partition that is named for every batch. The length of `topic` must be checked."""
+    return TopicIdPartition(KafkaUuid(topic_id), topic, partition)
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -6,6 +6,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError
+from aquifer_core.formats.batches.batch_layout import ATTRIBUTES_POSITION
 from aquifer_core.formats.batches.control_records import (
     ControlRecordType,
     EndTxnMarker,
@@ -18,6 +19,14 @@ _MARKER: Final = struct.Struct(">Bqiqqhi?")
 _BOUNDS: Final = struct.Struct(">Biqqi")
 _OUTCOME: Final = struct.Struct(">B40shqq")
 _FLOOR: Final = struct.Struct(">Bq")
+_OFFSET: Final = struct.Struct(">xq")
+
+BATCH_ENTRY: Final = struct.Struct(">xq4xixIhi8xqqhi14x28sIIIx")
+"""Of the placeholder: base offset, leader epoch, CRC, attributes, last offset delta, largest timestamp, producer id and epoch, and
+base sequence. Then the coordinates: file, position, size and CRC."""
+CHECKED_FROM: Final = 1 + ATTRIBUTES_POSITION
+"""Where the bytes of a batch's entry begin that its placeholder's CRC covers."""
+MARKER_BYTES: Final = _MARKER.size
 
 
 class Kind(IntEnum):
@@ -162,3 +171,9 @@ def split_entries(data: bytes, prefix_bytes: int = 0) -> Iterator[bytes]:
 def batch_of(entry: bytes) -> RecordBatch:
     """What a log holds for an entry that takes offsets: a placeholder or a control batch."""
     return RecordBatch(entry[1:]) if entry[0] == Kind.BATCH else Marker.decode(entry).batch()
+
+
+def offset_of(entries: bytes) -> int:
+    """The base offset of the first entry, which must take offsets."""
+    offset: int = _OFFSET.unpack_from(entries)[0]
+    return offset

@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import InvalidRequestError
@@ -10,7 +11,8 @@ from aquifer_core.journal.logs import KEY_BYTES, LogKey
 
 # Packed, because there is one of each for almost every batch.
 _POSITION: Final = struct.Struct(f">{KEY_BYTES}sqq?iqqi")
-_UPDATE: Final = struct.Struct(f">{KEY_BYTES}sqqIiqqi")
+_BOUNDS: Final = struct.Struct(">iqqi")
+_UPDATE: Final = struct.Struct(f">{KEY_BYTES}sqqI{_BOUNDS.size}s")
 _NO_BOUNDS: Final = Bounds()
 
 
@@ -70,7 +72,7 @@ def encode_updates(updates: Iterable[Update]) -> bytes:
     """The field of a response."""
     return b"".join(
         [
-            _UPDATE.pack(key, version, end_offset, len(entries), *bounds) + entries
+            _UPDATE.pack(key, version, end_offset, len(entries), _BOUNDS.pack(*bounds)) + entries
             for key, version, bounds, end_offset, entries in updates
         ]
     )
@@ -80,8 +82,14 @@ def decode_updates(data: bytes) -> list[Update]:
     """Inverts `encode_updates`."""
     updates, end = [], 0
     while end < len(data):
-        key, version, end_offset, size_bytes, *bounds = _UPDATE.unpack_from(data, end)
+        key, version, end_offset, size_bytes, packed = _UPDATE.unpack_from(data, end)
         start = end + _UPDATE.size
         end = start + size_bytes
-        updates.append(Update(key, version, Bounds._make(bounds), end_offset, data[start:end]))
+        updates.append(Update(key, version, _bounds(packed), end_offset, data[start:end]))
     return updates
+
+
+@lru_cache(maxsize=1 << 14)
+def _bounds(packed: bytes) -> Bounds:
+    """They seldom change."""
+    return Bounds._make(_BOUNDS.unpack(packed))

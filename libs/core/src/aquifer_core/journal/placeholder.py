@@ -21,6 +21,7 @@ from aquifer_core.formats.batches.batch_layout import (
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.formats.batches.record_batch import (
+    BatchHeader,
     RecordBatch,
     patch_header,
     patch_max_timestamp_and_type,
@@ -46,13 +47,15 @@ _CHECKED_ATTRIBUTES: Final = (
     PLACEHOLDER_MASK | CODEC_MASK | CONTROL_MASK | DELETE_HORIZON_MASK | TIMESTAMP_TYPE_MASK
 )
 _WHOLE: Final = struct.Struct(f"{BATCH_HEADER.format}{len(_PREFIX)}s{_COORDINATES.format[1:]}c")
+_UNCHECKED: Final = struct.Struct(">qiibI")
+_CHECKED: Final = struct.Struct(">" + _WHOLE.format.removeprefix(_UNCHECKED.format))
 _FILE: Final = struct.Struct(">qiqq")
 _FILE_AND_PLACE: Final = struct.Struct(f">{_FILE.size}sIII")
 
 
 @lru_cache(maxsize=1 << 14)
-def _file_id(encoded: bytes) -> WalFileId:
-    """The indexes of all partitions share one object per file."""
+def file_id(encoded: bytes) -> WalFileId:
+    """Decodes the first 28 bytes of coordinates. The indexes of all partitions share one object per file."""
     return WalFileId(*_FILE.unpack(encoded))
 
 
@@ -72,7 +75,7 @@ class Coordinates(NamedTuple):
     def decode(cls, data: Buffer, start: int = 0) -> "Coordinates":
         """Reads coordinates at a position."""
         file, position, size_bytes, crc = _FILE_AND_PLACE.unpack_from(data, start)
-        return cls(_file_id(file), position, size_bytes, crc)
+        return cls(file_id(file), position, size_bytes, crc)
 
 
 def is_placeholder(batch: RecordBatch) -> bool:
@@ -86,11 +89,24 @@ def is_placeholder(batch: RecordBatch) -> bool:
 
 def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> RecordBatch:
     """The placeholder of a validated client batch that is stored in a WAL file."""
-    header = list(BATCH_HEADER.unpack_from(batch.data))
-    record = (_PREFIX, *file, position, batch.size_bytes, header[4], _SUFFIX)
-    header[1], header[5], header[12] = _LENGTH, header[5] & ~CODEC_MASK | PLACEHOLDER_MASK, 1
-    header[4] = crc32c(_WHOLE.pack(*header, *record)[ATTRIBUTES_POSITION:])
-    return RecordBatch.with_header(_WHOLE.pack(*header, *record), tuple(header))
+    return RecordBatch(encode_placeholder(batch.header, file, position))
+
+
+def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> bytes:
+    """As `make_placeholder`, from the batch's header."""
+    offset, length, leader_epoch, magic, crc, attributes = header[:6]
+    checked = _CHECKED.pack(
+        attributes & ~CODEC_MASK | PLACEHOLDER_MASK,
+        *header[6:12],
+        1,
+        _PREFIX,
+        *file,
+        position,
+        LOG_OVERHEAD_BYTES + length,
+        crc,
+        _SUFFIX,
+    )
+    return _UNCHECKED.pack(offset, _LENGTH, leader_epoch, magic, crc32c(checked)) + checked
 
 
 def parse_placeholder(data: bytes) -> RecordBatch:

@@ -4,6 +4,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.log_dir.producer_snapshot import (
     ProducerFields,
@@ -75,11 +76,12 @@ class ProducerEntry:
 
     def is_continued_by(self, batch: RecordBatch) -> bool:
         """Whether a client's batch is plainly the next one: no check can refuse it, and it begins no transaction."""
+        header = batch.header
         return (
             bool(self.batches)
-            and self.batches[-1].last_sequence + 1 == batch.base_sequence
-            and self.epoch == batch.producer_epoch
-            and batch.is_transactional is (self.txn_first_offset is not None)
+            and self.batches[-1].last_sequence + 1 == header[11]
+            and self.epoch == header[10]
+            and bool(header[5] & TRANSACTIONAL_MASK) is (self.txn_first_offset is not None)
         )
 
     def to_snapshot(self) -> StoredProducer:

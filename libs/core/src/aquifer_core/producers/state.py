@@ -1,9 +1,10 @@
 """Producers of one log: duplicates, sequences, epochs, open transactions (Kafka's `ProducerStateManager`)."""
 
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
+from aquifer_core.formats.batches.batch_layout import CONTROL_MASK, TRANSACTIONAL_MASK
 from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -20,6 +21,8 @@ from aquifer_core.producers.errors import (
     TransactionCoordinatorFencedError,
 )
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
+
+_SEQUENCES: Final = 2**31 - 1
 
 
 class CompletedTransaction(NamedTuple):
@@ -87,6 +90,8 @@ class ProducerState:
         if entry is None or batch.producer_id < 0 or origin is AppendOrigin.REPLICATION:
             return None
         if origin is AppendOrigin.CLIENT:
+            if marker is None and entry.is_continued_by(batch):
+                return None
             duplicate = entry.find_duplicate(
                 batch.producer_epoch, batch.base_sequence, batch.last_sequence
             )
@@ -109,35 +114,47 @@ class ProducerState:
         """Applies an appended batch; returns the transaction that it completes, if any."""
         first_offset, last_offset, _, timestamp_ms = appended
         self.map_end_offset = last_offset + 1
-        producer_id = batch.producer_id
+        attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[5:]
         if producer_id < 0:
             return None
-        entry = self._entries.get(producer_id)
-        if entry is None:
-            if len(self._entries) >= PRODUCERS_PER_PARTITION.most:
-                self._expire_oldest()
-            entry = self._entries[producer_id] = ProducerEntry(producer_id=producer_id)
-        if batch.producer_epoch >= entry.epoch:
-            entry.move_to_epoch(batch.producer_epoch)
-        entry.last_timestamp_ms = timestamp_ms
-        if marker is not None:
-            return self._end_transaction(entry, marker, last_offset)
-        if batch.is_control:
-            # Kafka's cleaner removed the marker, and kept its batch for the producer epoch.
-            return None
-        entry.batches.append(
-            BatchMetadata(
-                batch.base_sequence,
-                batch.last_sequence,
-                first_offset,
-                last_offset,
+        if marker is None and not attributes & CONTROL_MASK:
+            self.apply_records(
+                producer_id,
+                epoch,
+                sequence,
+                range(first_offset, last_offset + 1),
                 timestamp_ms,
+                is_transactional=bool(attributes & TRANSACTIONAL_MASK),
             )
+            return None
+        entry = self._entry_in(producer_id, epoch)
+        entry.last_timestamp_ms = timestamp_ms
+        # Kafka's cleaner may have removed the marker, and kept its batch for the producer epoch.
+        return None if marker is None else self._end_transaction(entry, marker, last_offset)
+
+    def apply_records(
+        self,
+        producer_id: int,
+        epoch: int,
+        sequence: int,
+        offsets: range,
+        timestamp_ms: int,
+        *,
+        is_transactional: bool,
+    ) -> None:
+        """As `apply`, for the header fields of a data batch that has a producer id."""
+        entry = self._entries.get(producer_id)
+        if entry is None or entry.epoch != epoch:
+            entry = self._entry_in(producer_id, epoch)
+        first_offset, last_offset = offsets.start, offsets.stop - 1
+        self.map_end_offset, entry.last_timestamp_ms = last_offset + 1, timestamp_ms
+        last_sequence = -1 if sequence < 0 else (sequence + last_offset - first_offset) & _SEQUENCES
+        entry.batches.append(
+            BatchMetadata(sequence, last_sequence, first_offset, last_offset, timestamp_ms)
         )
-        if batch.is_transactional and entry.txn_first_offset is None:
+        if is_transactional and entry.txn_first_offset is None:
             entry.txn_first_offset = first_offset
             self._ongoing[first_offset] = producer_id
-        return None
 
     @property
     def first_unstable_offset(self) -> int | None:
@@ -186,6 +203,15 @@ class ProducerState:
         self._unreplicated = {
             first: last for first, last in self._unreplicated.items() if last >= log_start_offset
         }
+
+    def _entry_in(self, producer_id: int, epoch: int) -> ProducerEntry:
+        if (entry := self._entries.get(producer_id)) is None:
+            if len(self._entries) >= PRODUCERS_PER_PARTITION.most:
+                self._expire_oldest()
+            entry = self._entries[producer_id] = ProducerEntry(producer_id=producer_id)
+        if epoch >= entry.epoch:
+            entry.move_to_epoch(epoch)
+        return entry
 
     def _expire_oldest(self) -> None:
         """Frees a tenth of the limit, since a client can invent producer ids.

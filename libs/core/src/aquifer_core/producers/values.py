@@ -3,7 +3,7 @@
 from enum import IntEnum
 from typing import NamedTuple
 
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, RecordBatch
 
 
 class AppendOrigin(IntEnum):
@@ -25,4 +25,5 @@ class AppendedBatch(NamedTuple):
     @classmethod
     def of(cls, batch: RecordBatch) -> "AppendedBatch":
         """Describe a batch that has its final offsets."""
-        return cls(batch.base_offset, batch.last_offset, batch.size_bytes, batch.max_timestamp_ms)
+        header = batch.header
+        return cls(header[0], header[0] + header[6], LOG_OVERHEAD_BYTES + header[1], header[8])

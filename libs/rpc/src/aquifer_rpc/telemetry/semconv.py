@@ -467,7 +467,7 @@ REMOTE_READ_SPAN: Final = Span(
 )
 DISKLESS_READ_SPAN: Final = Span(
     name="diskless/read",
-    doc="A broker downloads records from WAL files, of which the span names the first.",
+    doc="A broker downloads a range of a WAL file. The records are those of the first read that waits for it, if any does.",
     attributes=(*_RECORDS, WAL_FILE),
 )
 DISKLESS_PRODUCE_SPAN: Final = Span(

@@ -4,6 +4,7 @@ from array import array
 from bisect import bisect_right
 from typing import Final, NamedTuple
 
+from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.entries import Bounds, Kind, Marker
 from aquifer_core.journal.store import Chunk, StoredLog
@@ -61,13 +62,21 @@ class CoordinatedLog:
 
         Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost their producer its state.
         """
-        first, last = self.end_offset, self.end_offset + batch.last_offset_delta
-        appended = AppendedBatch(first, last, 0, timestamp_ms)
+        header = batch.header
+        first, last = self.end_offset, self.end_offset + header[6]
         if entry[0] == _MARKER:
+            appended = AppendedBatch(first, last, 0, timestamp_ms)
             self.producers.apply(batch, appended, Marker.decode(entry).record)
             self.producers.on_high_watermark(last + 1)
-        else:
-            self.producers.apply(batch, appended)
+        elif header[9] >= 0:
+            self.producers.apply_records(
+                header[9],
+                header[10],
+                header[11],
+                range(first, last + 1),
+                timestamp_ms,
+                is_transactional=bool(header[5] & TRANSACTIONAL_MASK),
+            )
         if len(self._entries) == self._saved or wal_epoch < self._first_wal_epoch:
             self._first_wal_epoch = wal_epoch
         self.end_offset = last + 1

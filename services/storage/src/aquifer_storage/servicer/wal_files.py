@@ -9,6 +9,7 @@ from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceSer
 from aquifer_core.bounds import services as bounds
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFileId
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import TopicIdPartition, shared_partition
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.large_messages import WirePiece, decode_piece, encoded_pieces
 from aquifer_rpc.server.stream_limits import busy
@@ -44,10 +45,8 @@ class WalStorageServicer(WalStorageServiceServicer):
             raise InvalidRequestError("the first message must have a header and no data")
         header = first.header
         address = _address(header.cluster_id, header.name)
-        sizes = [(tip_from_pb(s.topic_id_partition), s.size_bytes) for s in header.sections]
         bounds.WAL_PARTITION_LIST.check(header.ByteSize())
-        # Metadata could not record such a file, so it would never be deleted.
-        bounds.check_topic_names(*(partition.topic for partition, _ in sizes))
+        sizes = _section_sizes(header)
         async with (
             aclosing(verified_data(requests, address.file, 0)) as data,
             self._received(data, sum(size for _, size in sizes)) as pieces,
@@ -123,6 +122,20 @@ class WalStorageServicer(WalStorageServiceServicer):
     ) -> pb.RewrapWalFilesResponse:
         """Moves files to the active key."""
         return pb.RewrapWalFilesResponse(rewrapped=await self._files.rewrap(request.key_id))
+
+
+def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int]]:
+    topics: dict[tuple[str, str], bytes] = {}
+    sizes = []
+    for section in header.sections:
+        named = section.topic_id_partition
+        key = named.topic_id, named.topic
+        if (topic_id := topics.get(key)) is None:
+            topic_id = topics[key] = tip_from_pb(named).topic_id.raw
+            # Metadata could not record such a file, so it would never be deleted.
+            bounds.check_topic_names(key[1])
+        sizes.append((shared_partition(topic_id, key[1], named.partition), section.size_bytes))
+    return sizes
 
 
 async def _stream_of(pieces: Iterable[memoryview]) -> AsyncIterator[memoryview]:

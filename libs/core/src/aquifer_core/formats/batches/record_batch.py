@@ -61,10 +61,10 @@ class RecordBatch:
     """One record batch inside a buffer, not copied.
 
     The view is only valid while the buffer's bytes are unchanged; header fields are read once, on
-    construction.
+    construction. Code that needs many of them for every batch unpacks `header`.
     """
 
-    __slots__ = ("_buffer", "_header", "position")
+    __slots__ = ("_buffer", "header", "position")
 
     def __init__(self, buffer: Buffer, position: int = 0) -> None:
         """Read the header of the batch at a position.
@@ -77,21 +77,23 @@ class RecordBatch:
         if found is None:
             raise CorruptRecordError(f"incomplete record batch at position {position}")
         self._buffer = view
-        self._header = found[0]
+        self.header = found[0]
         self.position = position
 
     @classmethod
     def _of(cls, view: memoryview, position: int, header: BatchHeader) -> "RecordBatch":
         batch = cls.__new__(cls)
         batch._buffer = view
-        batch._header = header
+        batch.header = header
         batch.position = position
         return batch
 
     @classmethod
     def with_header(cls, buffer: Buffer, header: BatchHeader) -> "RecordBatch":
         """The batch at the start of a buffer, whose header the caller has read and checked."""
-        return cls._of(memoryview(buffer), 0, header)
+        batch = cls.__new__(cls)
+        batch._buffer, batch.header, batch.position = memoryview(buffer), header, 0
+        return batch
 
     def __repr__(self) -> str:
         return (
@@ -102,32 +104,32 @@ class RecordBatch:
     @property
     def base_offset(self) -> int:
         """Offset of the first record."""
-        return self._header[0]
+        return self.header[0]
 
     @property
     def size_bytes(self) -> int:
         """Size of the whole batch, header included."""
-        return LOG_OVERHEAD_BYTES + self._header[1]
+        return LOG_OVERHEAD_BYTES + self.header[1]
 
     @property
     def partition_leader_epoch(self) -> int:
         """Epoch of the leader that appended the batch."""
-        return self._header[2]
+        return self.header[2]
 
     @property
     def magic(self) -> int:
         """Format version; always 2."""
-        return self._header[3]
+        return self.header[3]
 
     @property
     def crc(self) -> int:
         """Stored CRC-32C, unsigned."""
-        return self._header[4]
+        return self.header[4]
 
     @property
     def attributes(self) -> int:
         """Raw attribute bits."""
-        return self._header[5]
+        return self.header[5]
 
     @property
     def codec(self) -> CompressionCodec:
@@ -136,7 +138,7 @@ class RecordBatch:
         Raises:
             CorruptRecordError: The codec number is not one of Kafka's.
         """
-        number = self._header[5] & CODEC_MASK
+        number = self.header[5] & CODEC_MASK
         if number >= len(_CODECS):
             raise CorruptRecordError(f"unknown codec {number} at offset {self.base_offset}")
         return _CODECS[number]
@@ -144,88 +146,88 @@ class RecordBatch:
     @property
     def timestamp_type(self) -> TimestampType:
         """CreateTime or LogAppendTime."""
-        if self._header[5] & TIMESTAMP_TYPE_MASK:
+        if self.header[5] & TIMESTAMP_TYPE_MASK:
             return TimestampType.LOG_APPEND_TIME
         return TimestampType.CREATE_TIME
 
     @property
     def is_transactional(self) -> bool:
         """Whether the batch is part of a transaction."""
-        return bool(self._header[5] & TRANSACTIONAL_MASK)
+        return bool(self.header[5] & TRANSACTIONAL_MASK)
 
     @property
     def is_control(self) -> bool:
         """Whether the batch holds control records."""
-        return bool(self._header[5] & CONTROL_MASK)
+        return bool(self.header[5] & CONTROL_MASK)
 
     @property
     def has_delete_horizon(self) -> bool:
         """Whether `base_timestamp_ms` is the delete horizon."""
-        return bool(self._header[5] & DELETE_HORIZON_MASK)
+        return bool(self.header[5] & DELETE_HORIZON_MASK)
 
     @property
     def last_offset_delta(self) -> int:
         """Last offset minus base offset."""
-        return self._header[6]
+        return self.header[6]
 
     @property
     def last_offset(self) -> int:
         """Offset of the last record, inclusive."""
-        return self._header[0] + self._header[6]
+        return self.header[0] + self.header[6]
 
     @property
     def next_offset(self) -> int:
         """Offset after the batch."""
-        return self._header[0] + self._header[6] + 1
+        return self.header[0] + self.header[6] + 1
 
     @property
     def base_timestamp_ms(self) -> int:
         """Timestamp that the records' deltas refer to."""
-        return self._header[7]
+        return self.header[7]
 
     @property
     def max_timestamp_ms(self) -> int:
         """Largest timestamp of the batch; -1 when unknown."""
-        return self._header[8]
+        return self.header[8]
 
     @property
     def producer_id(self) -> int:
         """Producer id; -1 when the producer is not idempotent."""
-        return self._header[9]
+        return self.header[9]
 
     @property
     def producer_epoch(self) -> int:
         """Producer epoch; -1 when the producer is not idempotent."""
-        return self._header[10]
+        return self.header[10]
 
     @property
     def base_sequence(self) -> int:
         """Sequence of the first record; -1 when there is none."""
-        return self._header[11]
+        return self.header[11]
 
     @property
     def last_sequence(self) -> int:
         """Sequence of the last record, wrapping to 0 after 2^31 - 1; -1 when there is none."""
-        base = self._header[11]
+        base = self.header[11]
         if base < 0:
             return -1
-        return (base + self._header[6]) & _MAX_SEQUENCE
+        return (base + self.header[6]) & _MAX_SEQUENCE
 
     @property
     def record_count(self) -> int:
         """Number of records; may be below the offset range after compaction."""
-        return self._header[12]
+        return self.header[12]
 
     @property
     def data(self) -> memoryview:
         """The whole batch, header included."""
-        return self._buffer[self.position : self.position + self.size_bytes]
+        return self._buffer[self.position : self.position + LOG_OVERHEAD_BYTES + self.header[1]]
 
     @property
     def records_data(self) -> memoryview:
         """The bytes after the header, still compressed when a codec is set."""
         start = self.position + BATCH_HEADER_BYTES
-        return self._buffer[start : self.position + self.size_bytes]
+        return self._buffer[start : self.position + LOG_OVERHEAD_BYTES + self.header[1]]
 
 
 def iter_batches(buffer: Buffer, position: int = 0) -> Iterator[RecordBatch]:
@@ -288,7 +290,7 @@ def validate_crc(batch: RecordBatch) -> None:
     Raises:
         CorruptRecordError: They differ.
     """
-    check_crc(batch.data, batch._header)
+    check_crc(batch.data, batch.header)
 
 
 def check_crc(batch: memoryview, header: BatchHeader) -> None:
@@ -348,7 +350,7 @@ def rebuild_batch(
     delete_horizon_ms: int | None = None,
 ) -> RecordBatch:
     """Return a batch with another payload and a valid CRC; header fields that are not given are kept."""
-    header = list(batch._header)
+    header = list(batch.header)
     header[1] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
     if codec is not None:
         header[5] = header[5] & ~CODEC_MASK | codec

@@ -24,7 +24,9 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
     Raises:
         CorruptRecordError: A record is malformed, or the count is wrong.
     """
-    first, at, deltas, keyed = _scan_runs(data, count, meter)
+    first, at, deltas, keyed = (
+        (0, 0, set(), True) if count < MIN_RUN else _scan_runs(data, count, meter)
+    )
     sequential = True
     index = first
     previous = previous_wide = -1

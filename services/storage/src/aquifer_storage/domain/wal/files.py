@@ -40,8 +40,8 @@ from aquifer_storage.domain.wal.keys import WalAddress, WalKeys
 from aquifer_storage.domain.wal.outline import Outline
 
 _TAIL_GUESS_BYTES: Final = 64 * 1024
-_INLINE_BYTES: Final = 256 * 1024
-"""Smaller ranges are verified faster than a thread can be scheduled."""
+_INLINE_BYTES: Final = 1024 * 1024
+"""Smaller ranges are checksummed faster than a thread can be scheduled."""
 _ENTRY_OVERHEAD_BYTES: Final = 512
 _OUTLINES_BYTES: Final = 32 << 20
 _MAX_TOPIC_LENGTH: Final = 249
@@ -107,7 +107,10 @@ class WalFiles:
             if self._ring is not None:
                 data_key = secrets.token_bytes(DATA_KEY_BYTES)
                 encryption = await self._ring.wrap(data_key), cipher_for(identity, data_key)
-            stored = await self._threads.run(encode, identity, sections, encryption)
+            if encryption is None and sum(size for _, size in sizes) <= _INLINE_BYTES:
+                stored = encode(identity, sections)
+            else:
+                stored = await self._threads.run(encode, identity, sections, encryption)
             async with self._upload_gate.request():
                 await self._upload_gate.pay(len(stored.data))
                 written = await self._writer.create(key, stored.data)
@@ -152,7 +155,7 @@ class WalFiles:
 
         stored = await self._cache.get(address, download)
         try:
-            if stored.cipher is None and size <= _INLINE_BYTES:
+            if stored.cipher is None and (stored.is_verified or size <= _INLINE_BYTES):
                 return stored.read(position, size)
             return await self._threads.run(stored.read, position, size)
         except CorruptDataError:

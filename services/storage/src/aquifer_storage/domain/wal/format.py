@@ -15,7 +15,7 @@ from aquifer_core.errors import (
     PreconditionError,
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition, shared_partition
 
 from aquifer_storage.domain.transform.cipher import (
     TAG_BYTES,
@@ -29,7 +29,7 @@ _MAGIC: Final = b"AQWL"
 _VERSION: Final = 1
 _TRAILER: Final = struct.Struct(">II4s")
 _HEAD: Final = struct.Struct(">HI")
-_SECTION: Final = struct.Struct(">16siII")
+_SECTION: Final = struct.Struct(">16siIIH")
 _LENGTH: Final = struct.Struct(">H")
 
 
@@ -59,7 +59,7 @@ class Footer:
     @property
     def body_bytes(self) -> int:
         """Stored size of all sections."""
-        return sum(each.size + (TAG_BYTES if self.key else 0) for each in self.sections)
+        return self.stored_range(len(self.sections) - 1).stop if self.sections else 0
 
     def covering(self, position: int, size: int) -> range:
         """Indexes of the sections that a range touches; raises `PositionOutOfRangeError`."""
@@ -77,18 +77,25 @@ class Footer:
 
 @dataclass(frozen=True, slots=True)
 class WalObject:
-    """A stored file with what is needed to read it."""
+    """A stored file with what is needed to read it. It `is_verified` if this process has computed its checksums."""
 
     data: bytes
     footer: Footer
     cipher: SegmentCipher | None
+    is_verified: bool = False
 
     def read(self, position: int, size: int) -> memoryview:
         """Record bytes of a range, after verifying the sections that it touches."""
         indexes = self.footer.covering(position, size)
-        sections = [self.section(index) for index in indexes]
         if self.cipher is None:
-            return memoryview(self.data)[position : position + size]
+            data = memoryview(self.data)
+            for each in (
+                () if self.is_verified else self.footer.sections[indexes.start : indexes.stop]
+            ):
+                if crc32c(data[each.position : each.position + each.size]) != each.crc:
+                    raise self._corrupt_section(each)
+            return data[position : position + size]
+        sections = [self.section(index) for index in indexes]
         start = position - self.footer.sections[indexes[0]].position
         return memoryview(b"".join(sections))[start : start + size]
 
@@ -98,7 +105,12 @@ class WalObject:
         stored = memoryview(self.data)[self.footer.stored_range(index)]
         if (opened := open_section(stored, entry.position, entry.crc, self.cipher)) is not None:
             return opened
-        raise _corrupt(self.footer.identity, f"the section of {entry.partition} fails its checksum")
+        raise self._corrupt_section(entry)
+
+    def _corrupt_section(self, entry: Section) -> CorruptDataError:
+        return _corrupt(
+            self.footer.identity, f"the section of {entry.partition} fails its checksum"
+        )
 
 
 def open_section(
@@ -127,14 +139,14 @@ def encode(
     position = 0
     for partition, pieces in sections:
         stored = pieces if cipher is None else [cipher.seal(_content_position(position), pieces)]
-        crc = 0
+        crc, size = 0, sum(map(len, pieces))
         for piece in stored:
             crc = crc32c(piece, crc)
         body += stored
-        entries.append(Section(partition, position, sum(map(len, pieces)), crc))
-        position += entries[-1].size
+        entries.append(Section(partition, position, size, crc))
+        position += size
     footer = Footer(identity=identity, key=key, sections=entries)
-    return WalObject(b"".join([*body, encode_footer(footer)]), footer, cipher)
+    return WalObject(b"".join([*body, encode_footer(footer)]), footer, cipher, is_verified=True)
 
 
 def encode_footer(footer: Footer) -> bytes:
@@ -143,8 +155,11 @@ def encode_footer(footer: Footer) -> bytes:
     fields = (footer.identity.encode(), key.key_id.encode(), key.algorithm.encode(), key.data)
     parts = [_HEAD.pack(_VERSION, len(footer.sections)), *map(_prefixed, fields)]
     for partition, _, size, crc in footer.sections:
-        parts.append(_SECTION.pack(partition.topic_id.raw, partition.partition, size, crc))
-        parts.append(_prefixed(partition.topic.encode()))
+        name = partition.topic.encode()
+        parts += (
+            _SECTION.pack(partition.topic_id.raw, partition.partition, size, crc, len(name)),
+            name,
+        )
     data = b"".join(parts)
     return data + _TRAILER.pack(len(data), crc32c(data), _MAGIC)
 
@@ -181,17 +196,17 @@ def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
 
 class _Reader:
     def __init__(self, data: bytes) -> None:
-        self._data = data
+        self.data = data
         self.at = 0
 
     def fixed(self, layout: struct.Struct) -> tuple[Any, ...]:
         self.at += layout.size
-        return layout.unpack_from(self._data, self.at - layout.size)
+        return layout.unpack_from(self.data, self.at - layout.size)
 
     def prefixed(self) -> bytes:
         (size,) = self.fixed(_LENGTH)
         self.at += size
-        return self._data[self.at - size : self.at]
+        return self.data[self.at - size : self.at]
 
 
 def _parse(identity: str, reader: _Reader) -> Footer:
@@ -204,12 +219,14 @@ def _parse(identity: str, reader: _Reader) -> Footer:
     named, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
     key = WrappedKey(key_id=key_id, algorithm=algorithm, data=reader.prefixed())
     sections = []
-    position = 0
+    position, at = 0, reader.at
     for _ in range(count):
-        topic_id, number, size, crc = reader.fixed(_SECTION)
-        partition = TopicIdPartition(KafkaUuid(topic_id), reader.prefixed().decode(), number)
+        topic_id, number, size, crc, length = _SECTION.unpack_from(reader.data, at)
+        at += _SECTION.size + length
+        partition = shared_partition(topic_id, reader.data[at - length : at].decode(), number)
         sections.append(Section(partition, position, size, crc))
         position += size
+    reader.at = at
     return Footer(identity=named, key=key if key.data else None, sections=sections)
 
 

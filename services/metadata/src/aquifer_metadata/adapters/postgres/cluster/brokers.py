@@ -31,6 +31,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
@@ -49,6 +50,10 @@ _IS_STATELESS = broker.c.features.contains([STATELESS_FEATURE])
 _REMEMBERED_INCARNATIONS = 32
 _OTHERS_LEASES = timedelta(minutes=10)
 """Allowance for replicas with a longer lease setting, during a configuration change."""
+_CLOCK = DriverStatement("SELECT extract(epoch FROM clock_timestamp())")
+_SHORTEST = DriverStatement(
+    "SELECT extract(epoch FROM min(lease_expires_at) - now()) FROM broker WHERE alive"
+)
 
 
 class SqlBrokerStore:
@@ -182,17 +187,11 @@ class SqlBrokerStore:
         self._signal.changed(CLUSTER)
 
     async def lease_clock_s(self) -> float:
-        query = select(func.extract("epoch", func.clock_timestamp()))
-
-        async def work(connection: AsyncConnection) -> float:
-            return float((await connection.execute(query)).scalar_one())
-
-        return await self._database.read(work)
+        [(seconds,)] = await self._database.read(lambda connection: _CLOCK.rows(connection, {}))
+        return float(seconds)
 
     async def shortest_lease_s(self) -> float | None:
-        remaining = func.extract("epoch", func.min(broker.c.lease_expires_at) - func.now())
-        query = select(remaining).where(broker.c.alive)
-        seconds = await self._database.read(lambda connection: connection.scalar(query))
+        [(seconds,)] = await self._database.read(lambda connection: _SHORTEST.rows(connection, {}))
         return None if seconds is None else float(seconds)
 
     async def expire_leases(self) -> Sequence[int]:

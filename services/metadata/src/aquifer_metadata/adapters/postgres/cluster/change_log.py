@@ -6,6 +6,7 @@ versions follow the order of commits. The log names what changed, not how: a rea
 
 import uuid
 from dataclasses import dataclass, field
+from typing import Final
 
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
@@ -14,6 +15,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.tables import cluster, cluster_change, producer_id_block
 
 KEPT_VERSIONS = 10_000
@@ -26,6 +28,7 @@ _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 
 CURRENT_WAL_EPOCH = _NOW_MS - _NOW_MS % cluster.c.wal_epoch_ms
 """Epochs are numbered by their start time, so the first change to a restored database raises the floor again."""
+_VERSION: Final = DriverStatement("SELECT version FROM cluster")
 
 
 @dataclass(slots=True)
@@ -94,7 +97,8 @@ def not_initialized() -> RemoteStorageUnavailableError:
 
 async def current_version(connection: AsyncConnection) -> int:
     """Version of the cluster metadata; 0 before the cluster is initialized."""
-    return await connection.scalar(select(cluster.c.version)) or 0
+    rows = await _VERSION.rows(connection, {})
+    return int(rows[0][0]) if rows else 0
 
 
 async def initialize_cluster(database: Database) -> None:

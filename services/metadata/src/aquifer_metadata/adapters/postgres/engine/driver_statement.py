@@ -23,7 +23,7 @@ class DriverStatement:
     async def rows(
         self, connection: AsyncConnection, values: Mapping[str, Any]
     ) -> list[Sequence[Any]]:
-        """Runs it outside of any transaction and returns all rows."""
+        """Returns all rows. It begins no transaction, but joins one that the connection is in."""
         pooled = connection.sync_connection
         assert pooled is not None
         driver = cast("psycopg.AsyncConnection[Sequence[Any]]", pooled.connection.driver_connection)

@@ -107,24 +107,27 @@ _LOGS: Final = text(f"""
 SELECT * FROM coordinated_log JOIN unnest({_KEYS}) k (topic_id, partition) USING (topic_id, partition)
 WHERE shard = :shard
 """)
-_SAVE_LOGS: Final = text(f"""
+# Encoding these arrays as text would take most of a checkpoint's time.
+_BINARY_KEYS: Final = "CAST(%(topic_id)b AS uuid[]), CAST(%(partition)b AS int[])"
+_SAVE_LOGS: Final = DriverStatement(f"""
 WITH saved AS (
   UPDATE coordinated_log l SET leader_epoch = n.leader_epoch, log_start_offset = n.log_start_offset,
     released_offset = n.released_offset, released_epoch = n.released_epoch, end_offset = n.end_offset, producers = n.producers
-  FROM unnest({_KEYS}, CAST(:leader_epoch AS int[]), CAST(:log_start_offset AS bigint[]), CAST(:released_offset AS bigint[]),
-    CAST(:released_epoch AS int[]), CAST(:end_offset AS bigint[]), CAST(:producers AS bytea[])
+  FROM unnest({_BINARY_KEYS}, CAST(%(leader_epoch)b AS int[]), CAST(%(log_start_offset)b AS bigint[]), CAST(%(released_offset)b AS bigint[]),
+    CAST(%(released_epoch)b AS int[]), CAST(%(end_offset)b AS bigint[]), CAST(%(producers)b AS bytea[])
   ) n (topic_id, partition, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
-  WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = :shard RETURNING l.*)
+  WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = %(shard)s RETURNING l.*)
 DELETE FROM coordinated_chunk c USING saved
 WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition) AND c.end_offset <= released_offset
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {TOPIC_PAUSED})
+RETURNING NULL
 """)
-_SAVE_CHUNKS: Final = text(f"""
+_SAVE_CHUNKS: Final = DriverStatement(f"""
 INSERT INTO coordinated_chunk (topic_id, partition, start_offset, end_offset, first_wal_epoch, last_wal_epoch, entries)
-SELECT n.* FROM unnest({_KEYS}, CAST(:start_offset AS bigint[]), CAST(:end_offset AS bigint[]),
-  CAST(:first_wal_epoch AS bigint[]), CAST(:last_wal_epoch AS bigint[]), CAST(:entries AS bytea[])
+SELECT n.* FROM unnest({_BINARY_KEYS}, CAST(%(start_offset)b AS bigint[]), CAST(%(end_offset)b AS bigint[]),
+  CAST(%(first_wal_epoch)b AS bigint[]), CAST(%(last_wal_epoch)b AS bigint[]), CAST(%(entries)b AS bytea[])
 ) n (topic_id, partition, start_offset, end_offset, first_wal_epoch, last_wal_epoch, entries)
-JOIN coordinated_log USING (topic_id, partition) WHERE shard = :shard
+JOIN coordinated_log USING (topic_id, partition) WHERE shard = %(shard)s RETURNING NULL
 """)
 _TRIM: Final = text(
     "DELETE FROM journal WHERE shard = :shard AND sequence <= :sequence AND wal_epoch <= :floor"
@@ -227,12 +230,12 @@ class SqlJournalStore:
                 for chunks in _in_statements(checkpoint.chunks):
                     values = shard | _key_columns([each.key for each in chunks])
                     values |= _columns(chunks, Chunk._fields[1:])
-                    await connection.execute(_SAVE_CHUNKS, values)
+                    await _SAVE_CHUNKS.rows(connection, values)
                 for logs in _in_statements(checkpoint.logs):
                     values = shard | _key_columns([each.key for each in logs])
                     values |= _columns([each.bounds for each in logs], Bounds._fields)
                     values |= _columns(logs, ("end_offset", "producers"))
-                    await connection.execute(_SAVE_LOGS, values)
+                    await _SAVE_LOGS.rows(connection, values)
                 trimmed = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
                 await connection.execute(_TRIM, shard | trimmed)
                 if not (await connection.execute(advance)).rowcount:
