@@ -7,11 +7,16 @@ AQUIFER_BENCH_ROUNDS sets the rounds; AQUIFER_BENCH_SCALE below 1 shortens warm-
 from collections import defaultdict
 
 from aquifer_standalone.kafka.installation import KafkaUnavailableError, install
-from bench.everyday.trial import LOADS, SIDES, measure_trial
+from bench.everyday.trial import COORDINATED_LOADS, LOADS, SIDES, measure_trial
 from bench.rounds import round_count, round_ratios, with_range
 from rich.console import Console
 
-_PAIRS = [(side, load) for load in LOADS for side in SIDES]
+_PAIRS = [
+    (side, load)
+    for load in LOADS
+    for side in SIDES
+    if side == "coordinated" or load not in COORDINATED_LOADS
+]
 PARTS = (*SIDES, *LOADS, *(f"{side}_{load}" for side, load in _PAIRS))
 
 
@@ -54,6 +59,9 @@ def _ratios():
     for side in SIDES:
         p99 = f"{side}_paced_{{}}p_ack_ms_p99".format
         yield f"{side}_p99_1000p_over_30p", p99(1000), p99(30)
+    for load in COORDINATED_LOADS:
+        p99 = "coordinated_{}_ack_ms_p99".format
+        yield f"coordinated_p99_{load}_over_30p", p99(load), p99("paced_30p")
     for side in SIDES[1:]:
         for name, figure in (("unpaced", "unpaced_30p_mb_s"), ("p50", "paced_30p_ack_ms_p50")):
             yield f"{side}_{name}_over_kafka", f"{side}_{figure}", f"kafka_{figure}"

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import psutil
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.supervisor import Supervisor
@@ -26,18 +27,25 @@ class Load(NamedTuple):
     producers: int
     records_per_s: int
     """Of all producers together; 0 is unpaced."""
+    segment_s: int = 600
+    """`diskless.segment.ms`. A shorter one is measured from the first roll until after the last."""
 
 
 LOADS = {
     "unpaced_30p": Load(30, 1, 0),
     "paced_30p": Load(30, 4, 2000),
     "paced_1000p": Load(1000, 4, 2000),
+    "rolling_1000p": Load(1000, 4, 2000, segment_s=120),
+    "paced_10000p": Load(10_000, 4, 2000),
 }
 _DISKLESS = {
     "leader": {"diskless.enable": "true"},
     "coordinated": {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
 SIDES = ("kafka", "classic", *_DISKLESS)
+
+COORDINATED_LOADS = ("rolling_1000p", "paced_10000p")
+"""The other sides do not run them."""
 
 _BROKERS = 3
 _TOPIC = "everyday"
@@ -52,7 +60,7 @@ _JVM = ("-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 
 async def measure_trial(installation, side, load, rounds):
     """For each round: throughput, latencies, errors, cores by role, and for a diskless side its uploads."""
-    async with _cluster(installation, side) as (cluster, supervisor):
+    async with _cluster(installation, side, load) as (cluster, supervisor):
         config = {"min.insync.replicas": "2", **_DISKLESS.get(side, {})}
         await asyncio.to_thread(
             create_topic, cluster.bootstrap, _TOPIC, load.partitions, config, _BROKERS
@@ -66,14 +74,25 @@ async def measure_trial(installation, side, load, rounds):
 
         client_id = zone_client(0)["client.id"] if side in _DISKLESS else "client"
         async with _clients(installation, cluster.bootstrap, client_id, load) as report:
-            await asyncio.sleep(scaled(_KAFKA_WARM_UP_S if side == "kafka" else _WARM_UP_S))
+            warm_up_s, round_s = _KAFKA_WARM_UP_S if side == "kafka" else _WARM_UP_S, _MEASURED_S
+            if load.segment_s < Load._field_defaults["segment_s"]:
+                warm_up_s, round_s = load.segment_s / 2, (load.segment_s / 2 + _MEASURED_S) / rounds
+            await asyncio.sleep(scaled(warm_up_s))
             await report()
-            return [await _measure_round(report, totals) for _ in range(rounds)]
+            return [
+                await _measure_round(report, totals, round_s) | _broker_memory(supervisor)
+                for _ in range(rounds)
+            ]
 
 
-async def _measure_round(report, totals):
+def _broker_memory(supervisor):
+    brokers = [each for each in supervisor.status() if each.name.startswith(("broker", "kafka"))]
+    return {"broker_mb": max(psutil.Process(each.pid).memory_info().rss for each in brokers) / 1e6}
+
+
+async def _measure_round(report, totals, seconds):
     started_s, cpu_before, puts_before = totals()
-    await asyncio.sleep(scaled(_MEASURED_S))
+    await asyncio.sleep(scaled(seconds))
     figures = await report()
     ended_s, cpu_after, puts_after = totals()
     seconds = ended_s - started_s
@@ -95,7 +114,7 @@ def _cpu_s_by_role(supervisor):
 
 
 @asynccontextmanager
-async def _cluster(installation, side):
+async def _cluster(installation, side, load):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as name:
         folder = Path(name)
         if side == "kafka":
@@ -105,6 +124,7 @@ async def _cluster(installation, side):
         else:
             # Kafka's default; the standalone stack shortens it.
             broker = {"log.retention.check.interval.ms": "300000"}
+            broker["diskless.segment.ms"] = str(load.segment_s * 1000)
             settings = StackSettings(data_dir=folder, brokers=_BROKERS, broker=broker)
             running = cluster = (ZonedStack if side in _DISKLESS else Stack)(settings)
             supervisor = cluster.supervisor
