@@ -111,6 +111,14 @@ async def test_a_coordinated_topic_is_read_from_wal_files_and_then_from_segments
         await assert_every_client_reads(topic, acked)
 
         acked += await write(topic, 260, seed=1)
-        await topic.until_cold()
+
+        async def is_cold():
+            offsets = await topic.offsets()
+            untiered = sum(len(record.value) for record in acked[offsets.local_start :])
+            is_copied = not (await topic.described()).copy_lag_segments
+            return is_copied and untiered < SMALL_SEGMENT_BYTES
+
+        await eventually(is_cold, SETTLE_S, 0.1)
+        assert not topic.folder().exists()
         assert stored_objects(suite, topic.tip())
         await assert_every_client_reads(topic, acked)

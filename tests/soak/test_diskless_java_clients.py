@@ -3,6 +3,7 @@
 import subprocess
 from functools import partial
 
+from aquifer_broker.log.values import FetchIsolation
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.journal.placeholder import coordinates_of
 from fixtures.broker.diskless_brokers import DisklessBrokers
@@ -33,4 +34,4 @@ async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path)
         assert {coordinates_of(each).file.broker_id for each in batches} == {2}
         everything = ("--partition=0", "--offset=earliest", "--max-messages=5000")
         assert await run("consumer.ConsoleConsumer", "z3", *everything) == lines
-        assert list((tmp_path / "3" / "diskless.cache").rglob("*.log"))
+        assert cluster.log(3).diskless.read_now(4999, 1 << 20, FetchIsolation.HIGH_WATERMARK)

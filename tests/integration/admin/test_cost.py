@@ -61,7 +61,7 @@ async def follow_the_advice_to_tier(cluster, admin, tmp_path):
 
     async def freed():
         for node in cluster.nodes.values():
-            await node.services.logs.get("day", 0).apply_local_retention()
+            await node.services.logs.find("day", 0).apply_local_retention()
         document = await admin.json(*cost)
         [after] = document["topics"]
         assert after["measured"]["disk_bytes"] < day_bytes / 5
@@ -88,7 +88,7 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
 
         async def settled():
             found = {each.name: each for each in (await read_extents(session)).topics}
-            active = cluster.any.services.logs.get("tiered", 0).active_base_offset
+            active = cluster.any.services.logs.find("tiered", 0).active_base_offset
             assert found["tiered"].partitions[0].bucket.next_offset == active > 0
             assert found["coordinated"].partitions[0].wal[:2] == (0, 200)
             assert found["diskless"].partitions[0].wal[:2] == (0, 200)

@@ -14,7 +14,7 @@ async def write_old_segment(cluster, topic, options):
     await cluster.produce(topic, [b"old"], timestamp=1000)
     assert await cluster.read(topic, 1) == [b"old"]
     [node] = cluster.nodes.values()
-    await node.services.logs.get(topic, 0).roll_active()
+    await node.services.logs.find(topic, 0).roll_active()
     await eventually(lambda: any(cluster.store.glob(f"{topic}-*/0/*.manifest")))
 
 
@@ -59,5 +59,5 @@ async def test_only_the_policy_delete_applies_retention(tmp_path, metadata_dsn):
 
             assert await survives_retention(cluster, topic)
         await eventually(
-            lambda: cluster.nodes[1].services.logs.get("tiered", 0).local_log_start_offset == 1
+            lambda: cluster.nodes[1].services.logs.find("tiered", 0).local_log_start_offset == 1
         )

@@ -72,7 +72,7 @@ async def test_acknowledged_records_outlive_the_database_the_coordinator_and_eve
             await cluster.store_uncommitted_batch()
             assert await cluster.produce("t", VALUES[30:35]) == list(range(30, 35))
             await eventually(
-                lambda: cluster.nodes[2].services.logs.get("t", 0).log_end_offset == 35
+                lambda: cluster.nodes[2].services.logs.find("t", 0).log_end_offset == 35
             )
             await cluster.stop_all()
         await cluster.restore_backup(backup)
@@ -124,7 +124,7 @@ async def test_a_rehearsal_serves_the_records_around_gaps_and_none_that_may_be_a
             (0, b"v"),
             (5, b"v"),
         ]
-        assert rehearsal.nodes[1].services.logs.get("t", 0).log_end_offset == 10
+        assert rehearsal.nodes[1].services.logs.find("t", 0).log_end_offset == 10
 
 
 async def _unavailable(*_):

@@ -36,7 +36,7 @@ async def cluster(tmp_path, metadata_dsn):
 
 
 def log_of(cluster, topic, broker_id=1):
-    return cluster.nodes[broker_id].services.logs.get(topic, 0)
+    return cluster.nodes[broker_id].services.logs.find(topic, 0)
 
 
 async def fill(cluster, topic, configs, **options):

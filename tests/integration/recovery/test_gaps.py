@@ -31,7 +31,7 @@ async def cluster(tmp_path, metadata_dsn):
 
 
 def log_of(cluster, topic):
-    return cluster.nodes[1].services.logs.get(topic, 0)
+    return cluster.nodes[1].services.logs.find(topic, 0)
 
 
 async def roll(cluster, topic):
@@ -65,7 +65,7 @@ async def write_three_segments(cluster, topic, options):
     await until_tiered(cluster, topic, end_offset)
     if "coordinator" in options:
         await eventually(
-            lambda: log_of(cluster, topic).diskless.journal.copy.known.released_offset == end_offset
+            lambda: log_of(cluster, topic).journal.copy.known.released_offset == end_offset
         )
 
 

@@ -58,7 +58,7 @@ async def cluster(tmp_path, metadata_dsn):
 
 async def write_cold(cluster):
     await cluster.produce("t", VALUES)
-    await eventually(lambda: cluster.nodes[1].services.logs.get("t", 0).segment_count == 1)
+    await eventually(lambda: cluster.nodes[1].services.logs.find("t", 0).segment_count == 1)
 
 
 async def run_move(cluster, verb, options="--apply"):

@@ -39,7 +39,7 @@ def second(cluster, second_metadata_dsn):
 async def tier(cluster, topic, records=RECORDS):
     await create(cluster.stub, topic, configs=COLD)
     await cluster.produce(topic, records)
-    log = cluster.nodes[1].services.logs.get(topic, 0)
+    log = cluster.nodes[1].services.logs.find(topic, 0)
     await log.roll_active()
     await eventually(lambda: log.local_log_start_offset == len(records))
 

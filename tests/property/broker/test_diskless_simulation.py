@@ -82,6 +82,21 @@ async def test_tasks_timers_and_futures_do_not_grow_with_the_batches_of_a_reques
     assert sum(each.call_count for each in makers.values()) < 300
 
 
+@pytest.mark.parametrize(("gap_s", "files"), [(0.01, 1), (0.2, 2)])
+@simulated
+async def test_due_file_waits_briefly_for_the_rest_of_a_request(cluster, gap_s, files):
+    await cluster.open(2)
+    request = WriteRequest(
+        connection=0, options=ProduceOptions(True, 9), deadline_s=now_s() + 30, is_arriving=True
+    )
+    writer, batch = cluster.brokers[3].diskless.writer, RecordBatch(client_batch())
+    await writer.add(cluster.topic.id_of(0), batch, request)
+    await asyncio.sleep(gap_s)
+    await writer.add(cluster.topic.id_of(1), batch, request)
+    await request.seal()
+    assert len(cluster.store.files) == files
+
+
 @simulated
 async def test_batch_that_waits_at_the_leader_delays_no_other_of_its_file(cluster):
     await cluster.open(2)
@@ -200,14 +215,9 @@ async def test_producer_alternating_brokers_is_never_rejected(cluster):
     await alternate_brokers(cluster, 200)
 
 
-@pytest.mark.parametrize("digests_collide", [False, True])
 @simulated
-async def test_every_resend_of_a_file_finds_its_own_placeholder(
-    cluster, monkeypatch, digests_collide
-):
+async def test_every_resend_of_a_file_finds_its_own_placeholder(cluster):
     """DL-15."""
-    if digests_collide:
-        monkeypatch.setattr("aquifer_broker.log.diskless.segment._digest", lambda _: bytes(4))
     await cluster.open()
     cluster.dropped.add(RequestKind.COMMIT_RESULTS)
     sent = [await cluster.send(3, client_batch()) for _ in range(20)]
@@ -291,8 +301,9 @@ async def test_stalled_partition_does_not_delay_another_of_the_same_leader(clust
 
 
 @simulated
-async def test_cache_is_bounded_and_rebuilt_by_a_replica_alone(cluster):
+async def test_cache_is_bounded_and_rebuilt_by_a_replica_alone(cluster, monkeypatch):
     """DL-16, DL-20, DL-31, DL-32, DL-42."""
+    monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
     await cluster.open(configs={"segment.bytes": "110000"}, diskless_cache_bytes="50000")
     values = [bytes([n]) * 10_000 for n in range(30)]
     for value in values:
@@ -331,6 +342,17 @@ async def test_damaged_range_is_an_error_and_is_never_skipped(cluster, damage):
     files[file] = intact
     await asyncio.sleep(2)
     assert await cluster.values(2) == [b"0", b"1", b"2"]
+
+
+@simulated
+async def test_partitions_that_begin_together_roll_at_different_times(cluster):
+    await cluster.open(5, diskless_segment_ms="40000")
+    await offsets([await cluster.send(1, client_batch(), each) for each in range(5)])
+    rolled = []
+    for _ in range(8):
+        await asyncio.sleep(5.3)
+        rolled.append(sum(cluster.log(1, each).segment_count > 1 for each in range(5)))
+    assert rolled == [0, 0, 0, 0, 1, 3, 4, 5]
 
 
 @simulated

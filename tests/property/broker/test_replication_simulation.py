@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from fixtures.broker.logs import client_batch
 from fixtures.broker.replication_simulation import run_faults, simulate
 from fixtures.polling import eventually
@@ -23,7 +23,7 @@ def test_no_committed_record_is_lost_duplicated_or_reordered(tmp_path, seed):
     ids=["commit without followers", "never truncate"],
 )
 def test_simulation_detects_a_broken_rule(tmp_path, monkeypatch, rule, broken):
-    monkeypatch.setattr(Partition, rule, broken)
+    monkeypatch.setattr(Replica, rule, broken)
 
     def run_seeds():
         for seed in range(30):

@@ -49,6 +49,10 @@ async def cluster(tmp_path, metadata_dsn, monkeypatch):
             link = cluster.links[zone] = await enter(TcpProxy(port))
             properties = {"broker.stateless": "true", "remote.log.storage.endpoints": link.address}
             await cluster.start(zone, broker_rack=zone, **properties)
+        # librdkafka fails a request to a broker that the next Metadata response leaves out.
+        await eventually(
+            lambda: all(len(each.view.brokers) == 2 for each in cluster.nodes.values())
+        )
         await cluster.create_topic(partitions=2)
         await eventually(lambda: len(homes(cluster)) == 2)
         try:

@@ -3,7 +3,6 @@
 import asyncio
 import datetime
 import itertools
-import os
 import time
 import uuid
 from collections import Counter
@@ -13,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
-from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless import telemetry, upkeep
 from aquifer_broker.diskless.coordinated import copies
-from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_core.errors import NotLeaderError
+from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.journal.entries import Marker
 from aquifer_core.journal.following import Update
@@ -158,11 +157,11 @@ def updates_flow(monkeypatch):
     event = asyncio.Event()
     event.set()
 
-    async def apply(self, *args, apply=copies.Copies._apply):
+    async def apply(self, *args, apply=copies.Copies._apply_all):
         await event.wait()
         await apply(self, *args)
 
-    monkeypatch.setattr(copies.Copies, "_apply", apply)
+    monkeypatch.setattr(copies.Copies, "_apply_all", apply)
     yield event
     event.set()
 
@@ -571,9 +570,12 @@ async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
     cluster.nodes[topic.guest].services.partitions.discard_copy(copy, reopen=False)
     await eventually(lambda: not copy.log.is_online)
 
-    for keep in (False, True):
-        with pytest.raises(NotLeaderError):
-            await source.read(segment, range(1), keep=keep)
+    async def read(*_):
+        raise UnavailableError("the connection is closed")
+
+    monkeypatch.setattr(source._shared.downloads, "_read", read)
+    with pytest.raises(NotLeaderError):
+        await source.read(segment, range(1))
     assert not errors
 
 
@@ -584,11 +586,11 @@ async def test_a_consumer_gets_all_records_from_its_zone(cluster, topic, setting
     zone, values = ZONES[topic.guest], [b"%d" % each for each in range(20)]
     served = []
 
-    async def records(self, *args, records=DisklessLog.records, **options):
+    def materialise(self, *args, materialise=WalBatches.materialise):
         served.append(self)
-        return await records(self, *args, **options)
+        return materialise(self, *args)
 
-    monkeypatch.setattr(DisklessLog, "records", records)
+    monkeypatch.setattr(WalBatches, "materialise", materialise)
     write_all = partial(kafka_clients.produce, client_id=f"diskless_az={zone}")
     await in_thread(write_all, cluster.bootstrap, topic.name, values)
     value = f"diskless_az={zone}" if setting == "client_id" else zone
@@ -597,33 +599,70 @@ async def test_a_consumer_gets_all_records_from_its_zone(cluster, topic, setting
 
     assert [each.value() for each in messages] == values
     logs = {each: copy.log.diskless for each in ZONES if (copy := topic.copy(each))}
-    assert {ZONES[each] for each, log in logs.items() if log in served} == {zone}
+    assert {ZONES[each] for each, log in logs.items() if log.all[-1] in served} == {zone}
     assert {ZONES[file.broker_id] for file in logs[topic.home].references()} == {zone}
 
 
-async def test_copies_are_never_flushed_and_idle_ones_go(cluster, topic, monkeypatch):
+async def test_copies_have_no_files_and_idle_ones_go(cluster, topic, monkeypatch):
     """DL-62."""
-    flushed = []
-
-    def spy(descriptor, flush):
-        flushed.append(os.readlink(f"/proc/self/fd/{descriptor}"))
-        flush(descriptor)
-
-    for name in ("fsync", "fdatasync"):
-        monkeypatch.setattr(os, name, partial(spy, flush=getattr(os, name)))
     home, guest = await topic.create(flush_messages="1", segment_ms="300")
     await write(home)
     await topic.released(1)
     assert await base_offsets(guest, 0) == [0]
-    directory = topic.copy(topic.guest).log.directory
-    assert directory.exists()
+    log_dirs = [path for each in cluster.nodes.values() for path in each.config.log_dirs]
+    assert not [found for each in log_dirs for found in each.rglob(f"{topic.name}-*")]
 
     with monkeypatch.context() as patch:
         patch.setattr(copies, "_IDLE_S", 0)
-        await eventually(lambda: not directory.exists())
+        await eventually(lambda: topic.copy(topic.guest) is None)
     assert topic.copy(topic.home).is_leader
     assert await base_offsets(guest, 0) == [0]
-    assert not [each for each in flushed if directory.parent.name in each]
+
+
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+async def test_a_tail_past_its_bound_reads_the_journal_again(
+    cluster, topic, monkeypatch, is_checkpointed
+):
+    """Tiering waits for the mirror, which is held up here."""
+    mirrored = asyncio.Event()
+
+    async def await_mirror(self, copy, await_mirror=copies.Copies.await_mirror):
+        await mirrored.wait()
+        await await_mirror(self, copy)
+
+    monkeypatch.setattr(copies.Copies, "await_mirror", await_mirror)
+    monkeypatch.setattr(upkeep, "_MAX_ROLLED_BATCHES", 0)
+    monkeypatch.setattr(upkeep, "_IN_USE_MS", 0)
+    home, guest = await topic.create()
+    assert await offset(guest, LATEST) == 0
+    logs = [topic.copy(each).log for each in (topic.home, topic.guest)]
+    for end in (6, 12):
+        for step in range(3):
+            await write(home, 2, after_ms=10 * end + step)
+        assert await offset(home, LATEST) == await offset(guest, LATEST) == end
+        for each in logs:
+            await each.roll_active()
+    if is_checkpointed:
+        await cluster.stop_coordinator()
+        await cluster.start_coordinator()
+
+    async def fold():
+        await eventually(lambda: all(s.is_folded for log in logs for s in log.diskless.all[:-1]))
+
+    await fold()
+    assert (await base_offsets(guest, 8))[0] == 8
+    await fold()
+    assert await offset(guest, START_MS + 61) == 2
+    await fold()
+    assert await offset(guest, MAX_TIMESTAMP) == 10
+    assert (await settled(partial(home.delete_records, 3))).low_watermark == 3
+    await fold()
+    assert (await base_offsets(guest, 3))[0] == 2
+
+    mirrored.set()
+    await topic.released(12)
+    third = await topic.at(topic.third)
+    assert [(await base_offsets(third, each))[0] for each in range(3, 12, 2)] == [2, 4, 6, 8, 10]
 
 
 @pytest.mark.parametrize("journal_grows", [False, True])
@@ -637,7 +676,7 @@ async def test_a_copy_with_records_that_the_journal_lacks_is_discarded(
     copy = copy_of(cluster, topic.guest, topic.name)
     lost = Marker(1, 0, START_MS, 8, 0, 0, commit=True).encode()
     await cluster.stop_coordinator()
-    await copy.apply(Update(copy.key, -1, copy.known, 2, lost))
+    copy.apply(Update(copy.key, -1, copy.known, 2, lost))
     keeper(cluster, topic.guest)._paused.add(copy)
     await cluster.start_coordinator()
     await offset(home, LATEST)
@@ -653,15 +692,20 @@ async def test_a_copy_with_records_that_the_journal_lacks_is_discarded(
     assert not any(each.is_control for each in batches)
 
 
-async def test_a_home_moves_its_copy_out_of_a_failed_log_dir(cluster, topic):
+async def test_a_home_keeps_its_tail_when_a_log_dir_fails(cluster, topic):
     """DL-66. Last, because the broker keeps the failure."""
     home, _ = await topic.create()
     await write(home)
-    log = topic.copy(topic.home).log
-    described = await home.wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 2, {"topics": None})
-    holders = [each.log_dir for each in described.results if topic.name in str(each.topics)]
-    assert str(log.log_dir) in holders
-    log._resources.guard.fail(OSError("the disk failed"))
+    copy, logs = topic.copy(topic.home), cluster.nodes[topic.home].services.logs
 
-    await eventually(lambda: topic.copy(topic.home).log.log_dir != log.log_dir)
+    async def holders():
+        described = await home.wire.ask(ApiKey.DESCRIBE_LOG_DIRS, 2, {"topics": None})
+        return [each.log_dir for each in described.results if f"'{topic.name}'" in str(each.topics)]
+
+    first, second = logs._dirs.online[:2]
+    assert await holders() == [str(first.path)]
+    first.guard.fail(OSError("the disk failed"))
+
+    assert await holders() == [str(second.path)]
     assert await base_offsets(home, 0) == [0]
+    assert topic.copy(topic.home) is copy

@@ -29,7 +29,7 @@ OK = ErrorCode.none
 @pytest.fixture
 async def cluster(tmp_path, request, monkeypatch):
     # Even the few bytes of these tests go to files.
-    monkeypatch.setattr("aquifer_broker.log.diskless.cache._GATHER_BYTES", 0)
+    monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(getattr(request, "param", 3))
         yield brokers
@@ -283,9 +283,10 @@ async def test_kafka_dump_log_accepts_a_materialised_segment(kafka_installation,
     topic = await cluster.create(1, diskless_enable="true")
     for value in (b"first", b"second"):
         await produce(topic, client_batch(2, value=value))
-    for offset in (0, 2):
-        await topic.fetch(offset, min_bytes=1, max_wait_ms=50_000)
-    files = ",".join(map(str, (cluster.root / "1" / "diskless.cache").rglob("*.log")))
+    log, files = cluster.log(1), cluster.root / f"{0:020}.log"
+    await log.roll_active()
+    async with log.segment_data(0) as data:
+        files.write_bytes(b"".join([each async for each in data.log_segment.chunks()]))
     package = "kafka.tools" if kafka_installation.release < (4, 3) else "org.apache.kafka.tools"
     command = kafka_installation.argv(
         f"{package}.DumpLogSegments", "--print-data-log", "--files", files

@@ -37,7 +37,7 @@ def test_a_classic_topic_can_fill_the_disk_that_the_cache_was_using(tmp_path):
 @pytest.fixture
 async def cluster(tmp_path, monkeypatch):
     # Even the few bytes of these tests go to files.
-    monkeypatch.setattr("aquifer_broker.log.diskless.cache._GATHER_BYTES", 0)
+    monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(1)
         yield brokers
@@ -82,29 +82,3 @@ async def test_records_are_served_when_the_cache_cannot_write(cluster):
     await write_and_read(cluster, topic, b"in memory")
 
     assert cluster.log(1).is_online
-
-
-async def test_small_batches_reach_the_disk_together(tmp_path, monkeypatch):
-    """A run is written once it is large enough, or when memory is needed."""
-    monkeypatch.setattr("aquifer_broker.log.diskless.cache._GATHER_BYTES", 3_000)
-
-    def sizes():
-        return [each.stat().st_size for each in (tmp_path / "1" / "diskless.cache").rglob("*.log")]
-
-    async with DisklessBrokers(tmp_path) as cluster:
-        await cluster.open(1)
-        topic = await cluster.create(1, diskless_enable="true")
-        values = [bytes([number]) * 1_000 for number in range(1, 6)]
-        batch_bytes = len(client_batch(value=values[0]))
-        for value, on_disk in zip(values, (0, 0, 3, 3, 3), strict=True):
-            await write_and_read(cluster, topic, value)
-            assert sum(sizes()) == on_disk * batch_bytes
-
-        log, cache = cluster.log(1), cluster.log(1).diskless.source._shared.cache
-        monkeypatch.setattr("aquifer_broker.log.diskless.cache._MEMORY_BYTES", 0)
-        await log.roll_active()
-        await write_and_read(cluster, topic, b"in another segment")
-
-        assert sizes() == [5 * batch_bytes] == [cache.size_bytes]
-        records = bytes((await log.read(0, 1 << 20)).records)
-        assert [records.index(each) // batch_bytes for each in values] == list(range(5))

@@ -14,7 +14,7 @@ from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 USUAL, CAP = "diskless.wal.puts.per.second", "diskless.wal.max.puts.per.second"
-LIBRDKAFKA = {"batches_per_request": 1, "batch_bytes": 1_000_000}
+LIBRDKAFKA = {"batches_per_request": 1, "batch_bytes": 1_000_000, "obeys": False}
 TIMESTAMPS = {
     "right clock": lambda s: NOW_MS + int(s * 1000),
     "slow clock": lambda s: NOW_MS + int(s * 1000) - 60_000,

@@ -8,7 +8,8 @@ import pytest
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
 from aquifer_broker.replication.follower import FollowerLog
-from aquifer_broker.replication.partition import Partition, PartitionContext
+from aquifer_broker.replication.partition import PartitionContext
+from aquifer_broker.replication.replica import Replica
 from aquifer_core.cluster_metadata.topology import PartitionInfo, PartitionResult
 from aquifer_core.errors import (
     ConcurrentUpdateError,
@@ -41,7 +42,7 @@ class Broker:
             on_isr_changed=lambda *_: None,
         )
         info = PartitionInfo(partition=0, replicas=(1, 2, 3), isr=(1, 2), leader=1, leader_epoch=0)
-        self.partition = Partition(log, info, context)
+        self.partition = Replica(log, info, context)
         self.partition.start()
 
     async def append(self, count=1):

@@ -31,7 +31,7 @@ from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
@@ -211,7 +211,7 @@ async def _checked_metadata_topic(base: Foundation, channel: Channel) -> Metadat
 
 
 async def _append_placeholder(
-    appender: VerifyingAppender, partition: Partition, commit: Commit
+    appender: VerifyingAppender, partition: Replica, commit: Commit
 ) -> AppendInfo:
     """A diskless batch passes the same checks at its leader as a classic one."""
     return await appender.append(

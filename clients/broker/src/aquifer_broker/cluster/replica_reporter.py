@@ -103,10 +103,9 @@ class ReplicaReporter:
         ):
             return False
         try:
-            log = self._logs.get(topic.name, info.partition)
+            return self._logs.has(topic.id_of(info.partition))
         except LogStorageError:
             return False
-        return log is not None and log.topic_id_partition.topic_id == topic.topic_id
 
     def _report(self, topic: TopicInfo, info: PartitionInfo) -> ReplicaReport | None:
         report = partial(

@@ -36,17 +36,25 @@ DISKLESS_DEFINITIONS: Final = (
         dynamic=True,
     ),
     define(
+        "diskless.producer.pacing.enable",
+        ConfigType.BOOLEAN,
+        True,
+        "Whether a producer with all its requests in flight is asked to pause until the open WAL file is about to close."
+        " This lowers its latency. Clients show the pause as throttle time.",
+        dynamic=True,
+    ),
+    define(
         "diskless.wal.buffer.bytes",
         ConfigType.LONG,
         64 << 20,
-        "Memory for batches that are being gathered or uploaded; producers wait when it is full. Half as much again holds recent uploads.",
+        "Memory for batches that are being gathered or uploaded; producers wait when it is full.",
         validator=at_least(1),
     ),
     define(
         "diskless.cache.bytes",
         ConfigType.LONG,
         4 << 30,
-        "Disk space for materialised segments, in `diskless.cache` under the first online log dir.",
+        "Disk space for bytes of WAL files, in `diskless.cache` under the first online log dir. The newest 64 MiB are in memory.",
         validator=at_least(1),
     ),
     define(

@@ -7,14 +7,13 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, TopicInfo
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import BatchHeader
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.diskless.messages import (
-    Commit,
     CommitResult,
     ProduceOptions,
     decode_results,
@@ -30,10 +29,11 @@ _NO_LEADER: Final = CommitResult(ErrorCode.not_leader_or_follower, "the partitio
 
 
 class StoredBatch(NamedTuple):
-    """A batch in a WAL file. `predecessor` is as in `Commit`."""
+    """A batch in a WAL file, with its own `header`. `predecessor` is as in `Commit`."""
 
     partition: TopicIdPartition
-    placeholder: RecordBatch
+    header: BatchHeader
+    placeholder: bytes
     coordinates: Coordinates
     predecessor: Coordinates | None
     options: ProduceOptions
@@ -191,8 +191,6 @@ class LeaderCommitter:
 
 
 def _encoded(pending: _Pending) -> bytes:
-    partition, placeholder, _, predecessor, options, _ = pending.batch
+    partition, _, placeholder, _, predecessor, options, _ = pending.batch
     epochs = pending.leader_epoch, pending.first_leader_epoch
-    return encode_commit(
-        Commit(partition.topic_id, partition.partition, *epochs, placeholder, predecessor, options)
-    )
+    return encode_commit(partition, *epochs, placeholder, predecessor, options)

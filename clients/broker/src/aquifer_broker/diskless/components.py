@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import accumulate
 from pathlib import Path
 from typing import Final, Self
 
@@ -24,32 +23,36 @@ from aquifer_broker.diskless.committer import LeaderCommitter
 from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
 from aquifer_broker.diskless.coordinated.copies import Copies
 from aquifer_broker.diskless.leader import Append, CommitHandler
-from aquifer_broker.diskless.materialiser import Materialiser, MaterialiserResources
 from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.reads.cache import WalCache
+from aquifer_broker.diskless.reads.downloads import WalDownloads
+from aquifer_broker.diskless.reads.materialiser import Materialiser, MaterialiserResources
 from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.tasks import BackgroundTasks
-from aquifer_broker.diskless.wal_reader import WalReader
+from aquifer_broker.diskless.upkeep import SegmentUpkeep
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.diskless.cache import SegmentCache
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.dispatch import PeerHandler
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
 _CACHE_DIRECTORY: Final = "diskless.cache"
+# A broker of an earlier release may have left its copies of coordinated partitions there.
+_COPIES_DIRECTORY: Final = "diskless.copies"
 _INTERVAL_S: Final = 1.0
 _DRAIN_S: Final = 2.0
 _REGISTER_DELAY_S: Final = 0.1
 _MAX_REFRESHES: Final = 8
-_LOGS_PER_TURN: Final = 16
 
 Register = Callable[[WalFileId, int, Sequence[TopicIdPartition]], Awaitable[None]]
 """Tells the WAL File Manager of a file, with its size and partitions."""
@@ -87,20 +90,18 @@ class DisklessComponents:
         register: Register,
         coordinated: CoordinatedPorts | None = None,
     ) -> None:
-        self._segment_ms = settings.segment_ms
         self._node_id = node_id
         self._view = view
         self._logs = logs
         self._partitions = partitions
-        self._clock = clock
         self._peer = peer
         self._register = register
         self._refreshes = asyncio.Semaphore(_MAX_REFRESHES)
         self._running = AsyncExitStack()
         tasks = BackgroundTasks()
-        self.cache = SegmentCache(self._cache_directories()[0], settings.cache_bytes)
+        self.cache = WalCache(self._cache_directories()[0], settings.cache_bytes)
         self._shared = MaterialiserResources(
-            reader=WalReader(store, tasks, settings.buffer_bytes // 2),
+            downloads=WalDownloads(store, self.cache, tasks),
             cache=self.cache,
             metadata=metadata,
             tasks=tasks,
@@ -111,7 +112,7 @@ class DisklessComponents:
         results = Outbox(partial(self._send, RequestKind.COMMIT_RESULTS), tasks)
         self.peer_handlers: dict[RequestKind, PeerHandler] = {
             RequestKind.COMMIT_BATCHES: CommitHandler(
-                view, partitions, append, results, tasks
+                view, partitions, append, results, tasks=tasks, downloads=self._shared.downloads
             ).receive,
             RequestKind.COMMIT_RESULTS: committer.receive,
         }
@@ -129,9 +130,11 @@ class DisklessComponents:
         self._copies: Copies | None = None
         self._committer: CoordinatorCommitter | None = None
         if coordinated is not None:
-            reader = WalReader(coordinated.store, tasks, settings.buffer_bytes // 2)
-            self._coordinated = replace(self._shared, reader=reader)
-            self._copies = Copies(coordinated.client, partitions, coordinated.bootstrap, tasks)
+            downloads = WalDownloads(coordinated.store, self.cache, tasks)
+            self._coordinated = replace(self._shared, downloads=downloads)
+            self._copies = Copies(
+                coordinated.client, partitions, coordinated.bootstrap, tasks, downloads
+            )
             self._committer = CoordinatorCommitter(
                 coordinated.client, tasks, self._copies.note_acknowledged
             )
@@ -142,8 +145,11 @@ class DisklessComponents:
                 store=coordinated.store,
                 committer=self._committer,
                 tasks=tasks,
-                on_stored=partial(_remember, reader),
+                on_stored=self._remember,
             )
+        self._upkeep = SegmentUpkeep(settings.segment_ms, view, self.cache, clock)
+        self._retained_epoch = -1
+        self._upkeeps, self._releases = Sweeps(), Sweeps()
         self._writers = list(filter(None, (self.writer, self.coordinated_writer)))
         self.windows = ProducerWindows(settings, self._writers, clock)
 
@@ -154,6 +160,7 @@ class DisklessComponents:
         for writer in self._writers:
             self._running.push_async_callback(writer.close, _DRAIN_S)
         self._logs.on_log_dir_offline(self._move_cache)
+        self._logs.on_grown(self.cache.on_log_grown)
         self._partitions.add_listener(
             LeadershipListener(on_hosted=self._attach, on_stopped=lambda *_: None)
         )
@@ -184,7 +191,7 @@ class DisklessComponents:
         found = (
             self._partitions.leader_by_id(each.topic_id, each.partition) for each in partitions
         )
-        led = [each for each in found if isinstance(each, Partition)]
+        led = [each for each in found if isinstance(each, Replica)]
         await self._refresh(each.log for each in led if release.has_unrecorded_deletion(each.log))
         reports = []
         for partition in led:
@@ -199,7 +206,7 @@ class DisklessComponents:
     def _attach(self, partition: Partition) -> None:
         if partition.log.diskless.source is None:
             shared = self._coordinated if partition.log.config.is_coordinated else self._shared
-            partition.log.diskless.source = Materialiser(partition, shared)
+            partition.log.diskless.source = Materialiser(partition.log, shared)
 
     async def _send(self, kind: RequestKind, broker_id: int, payload: bytes) -> None:
         if kind is RequestKind.COMMIT_BATCHES:
@@ -210,8 +217,14 @@ class DisklessComponents:
             telemetry.COMMIT_BYTES.add(len(payload))
             await self._peer(broker_id, "diskless commits").call(kind, payload)
 
+    def _remember(self, file: WalFileId, sections: Sequence[WalSection]) -> int:
+        """Gives an upload to the cache, and returns its size."""
+        data = b"".join([batch for section in sections for batch in section.batches])
+        self.cache.put(file, 0, data)
+        return len(data)
+
     def _on_stored(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        size_bytes = _remember(self._shared.reader, file, sections)
+        size_bytes = self._remember(file, sections)
         partitions = [section.topic_id_partition for section in sections]
         self._shared.tasks.start(self._try_register(file, size_bytes, partitions))
 
@@ -224,10 +237,11 @@ class DisklessComponents:
             await self._register(file, size_bytes, partitions)
 
     async def _release(self) -> None:
-        await self._refresh(filter(release.is_release_due, self._diskless_logs()))
+        if self._releases.is_due(len(self._partitions.hosted())):
+            await self._refresh(filter(release.is_release_due, self._diskless_logs()))
 
-    async def _refresh(self, logs: Iterable[PartitionLog]) -> None:
-        async def refresh(log: PartitionLog) -> None:
+    async def _refresh(self, logs: Iterable[Log]) -> None:
+        async def refresh(log: Log) -> None:
             try:
                 async with self._refreshes:
                     await release.refresh_release(log, self._shared.metadata)
@@ -241,48 +255,22 @@ class DisklessComponents:
                 group.create_task(refresh(log))
 
     async def _maintain(self) -> None:
-        for number, log in enumerate(self._diskless_logs(), 1):
-            try:
-                await self._maintain_log(log)
-            except AquiferError as error:
-                logger.warning(
-                    "log_maintenance_failed",
-                    partition=str(log.topic_id_partition),
-                    error=str(error),
-                )
-            # An iteration of the event loop costs more than the check of a log.
-            if not number % _LOGS_PER_TURN:
-                await asyncio.sleep(0)
-        self.cache.retain({each for log in self._diskless_logs() for each in log.diskless.segments})
+        if self._upkeeps.is_due(len(self._partitions.hosted())):
+            await self._maintain_segments()
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
         telemetry.BUFFER_BYTES.set(sum(each.buffer.used for each in self._writers))
         self.windows.check()
 
-    async def _maintain_log(self, log: PartitionLog) -> None:
-        """Rolls by time, and drops released placeholders unless their records are cached."""
-        diskless = log.diskless
-        diskless.raise_floor(self._view.wal_floor)
-        age_ms = min(self._segment_ms, log.config.segment_ms)
-        oldest_ms = self._clock.now_ms() - age_ms
-        has_obsolete = False
-        for each in list(diskless.segments):
-            if each.segment.base_offset == log.active_base_offset:
-                # A new home's segment is young, but its batches need not be.
-                if each.started_ms <= oldest_ms or (
-                    log.config.is_coordinated and each.predates(diskless.floor - age_ms, oldest_ms)
-                ):
-                    await log.roll_active()
-            elif (
-                each.end_offset <= diskless.released_offset and each.newest_epoch <= diskless.floor
-            ):
-                if self.cache.missing(each, range(len(each.files))):
-                    log.serve_remotely_below(each.end_offset)
-                has_obsolete = True
-        if has_obsolete:
-            await log.apply_local_retention()
+    async def _maintain_segments(self) -> None:
+        oldest_epoch, floor = await self._upkeep.run(self._diskless_logs()), self._view.wal_floor
+        self.cache.retain(oldest_epoch, floor)
+        if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
+            self._retained_epoch = needed_epoch
+            for each in (self._shared, self._coordinated):
+                each.downloads.retain(needed_epoch)
 
-    def _diskless_logs(self) -> list[PartitionLog]:
+    def _diskless_logs(self) -> list[Log]:
         logs = (each.log for each in self._partitions.hosted())
         return [log for log in logs if log.diskless.segments and log.is_online]
 
@@ -293,17 +281,10 @@ class DisklessComponents:
 
     def _move_cache(self, failed: Path) -> None:
         if self.cache.directory.parent == failed and (others := self._cache_directories()):
-            self.cache.retain(())
-            self.cache.directory = others[0]
+            self.cache.move_to(others[0])
 
     async def _delete_cache(self) -> None:
+        self.cache.move_to(self.cache.directory)
         for directory in self._cache_directories():
-            await on_disk(partial(shutil.rmtree, directory, ignore_errors=True))
-
-
-def _remember(reader: WalReader, file: WalFileId, sections: Sequence[WalSection]) -> int:
-    """Gives an upload to the reader, and returns its size."""
-    batches = [batch for section in sections for batch in section.batches]
-    *positions, size_bytes = accumulate(map(len, batches), initial=0)
-    reader.remember(file, dict(zip(positions, batches, strict=True)))
-    return size_bytes
+            for each in (directory, directory.with_name(_COPIES_DIRECTORY)):
+                await on_disk(partial(shutil.rmtree, each, ignore_errors=True))

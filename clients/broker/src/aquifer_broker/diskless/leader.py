@@ -27,6 +27,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.messages import Commit, CommitResult, decode_commits, encode_result
 from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.telemetry import TRACER
 from aquifer_broker.log.values import AppendInfo
@@ -35,6 +36,7 @@ from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
@@ -42,7 +44,7 @@ _GAP_WAIT_S: Final = 1.0
 _NEW_LOG_WAIT_S: Final = 10.0
 _REPLICATION_TIMEOUT_S: Final = 120.0
 
-Append = Callable[[Partition, Commit], Awaitable[AppendInfo]]
+Append = Callable[[Replica, Commit], Awaitable[AppendInfo]]
 """The append path of classic Produce requests, transaction verification included."""
 _Commits = Sequence[tuple[Commit, Coordinates]]
 
@@ -59,8 +61,11 @@ class CommitHandler:
         partitions: HostedPartitions,
         append: Append,
         results: Outbox,
+        *,
         tasks: BackgroundTasks,
+        downloads: WalDownloads,
     ) -> None:
+        self._downloads = downloads
         self._view = view
         self._partitions = partitions
         self._append = append
@@ -118,6 +123,7 @@ class CommitHandler:
             partition, info = appended
             if not info.duplicate:
                 produced_bytes[partition.topic_id_partition.topic] += stored.size_bytes
+                self._downloads.expect_soon(*stored[:3])
             if commit.options.acks_all:
                 on_outcome = partial(in_trace, _replicated, reply, info)
                 replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
@@ -134,7 +140,7 @@ class CommitHandler:
 
     async def _commit(
         self, commit: Commit, stored: Coordinates, *, may_wait: bool
-    ) -> tuple[Partition, AppendInfo] | None:
+    ) -> tuple[Replica, AppendInfo] | None:
         """None if nothing was appended because that takes a wait."""
         epoch = commit.leader_epoch
         partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
@@ -178,7 +184,7 @@ class CommitHandler:
             created.set()
 
     async def _await_predecessor(
-        self, partition: Partition, commit: Commit, stored: Coordinates
+        self, partition: Replica, commit: Commit, stored: Coordinates
     ) -> None:
         """Waits for an earlier batch, which may be travelling through another broker."""
         with suppress(TimeoutError):
@@ -194,17 +200,17 @@ class CommitHandler:
             raise UnavailableError("an earlier batch of this producer was not committed; retry")
 
 
-def _is_ready(partition: Partition, commit: Commit) -> bool:
+def _is_ready(partition: Replica, commit: Commit) -> bool:
     """Whether the append can be decided now."""
     log = partition.log.diskless
     if not partition.leads_in(commit.leader_epoch):
         return True
     if commit.placeholder.producer_id >= 0:
         return not log.has_sequence_gap(commit.placeholder)
-    return commit.predecessor is None or log.has_placeholder(commit.predecessor)
+    return commit.predecessor is None or log.find(commit.predecessor) is not None
 
 
-def _check_history(partition: Partition, commit: Commit) -> None:
+def _check_history(partition: Replica, commit: Commit) -> None:
     """Refuses a resend that an earlier leader may have appended before this replica's local log begins."""
     log = partition.log
     if commit.placeholder.producer_id >= 0 or commit.first_leader_epoch == commit.leader_epoch:
@@ -215,7 +221,7 @@ def _check_history(partition: Partition, commit: Commit) -> None:
         raise DeadlineExceededError("the leader changed; the batch may or may not be in the log")
 
 
-def _append_may_wait(partition: Partition, commit: Commit) -> bool:
+def _append_may_wait(partition: Replica, commit: Commit) -> bool:
     """For the transaction's coordinator, a truncation or move of the log, or a flush."""
     log = partition.log
     return (

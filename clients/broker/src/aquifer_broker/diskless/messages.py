@@ -64,19 +64,26 @@ class CommitResult(NamedTuple):
     log_start_offset: int = -1
 
 
-def encode_commit(commit: Commit) -> bytes:
-    """A request is a concatenation of these."""
-    length, text = _encode_text(commit.options.transactional_id)
+def encode_commit(  # noqa: PLR0917
+    partition: TopicIdPartition,
+    leader_epoch: int,
+    first_leader_epoch: int,
+    placeholder: bytes,
+    predecessor: Coordinates | None,
+    options: ProduceOptions,
+) -> bytes:
+    """The fields of a `Commit`. A request is a concatenation of these."""
+    length, text = _encode_text(options.transactional_id)
     fixed = _COMMIT.pack(
-        commit.topic_id.raw,
-        commit.partition,
-        commit.leader_epoch,
-        commit.first_leader_epoch,
-        bytes(commit.placeholder.data),
-        commit.predecessor is not None,
-        commit.predecessor.encode() if commit.predecessor else b"",
-        commit.options.acks_all,
-        commit.options.version,
+        partition.topic_id.raw,
+        partition.partition,
+        leader_epoch,
+        first_leader_epoch,
+        placeholder,
+        predecessor is not None,
+        predecessor.encode() if predecessor else b"",
+        options.acks_all,
+        options.version,
         length,
     )
     return fixed + text

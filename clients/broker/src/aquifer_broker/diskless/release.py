@@ -8,25 +8,25 @@ from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import RemoteLogMetadataManager
 
-from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.log.base import Log
+from aquifer_broker.replication.replica import Replica
 
 _TIMEOUT_S: Final = 10.0
 
 
-def is_release_due(log: PartitionLog) -> bool:
+def is_release_due(log: Log) -> bool:
     """Whether local hints suggest that `refresh_release` would make progress."""
     hint = max(log.log_start_offset, log.highest_offset_in_remote_storage + 1)
     return bool(log.diskless.segments) and hint > log.diskless.released_offset
 
 
-def has_unrecorded_deletion(log: PartitionLog) -> bool:
+def has_unrecorded_deletion(log: Log) -> bool:
     """Whether this replica dropped records on the strength of a log start that a successor might not know."""
     dropped_below = min(log.log_start_offset, log.diskless.history_start)
     return log.tiering_enabled and log.diskless.recorded_start < dropped_below
 
 
-async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager) -> None:
+async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
     """W6: releases what is below the recorded log start, then what finished segments of this lineage cover without a gap.
 
     Raises:
@@ -35,8 +35,8 @@ async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager)
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
-            if log.diskless.journal is not None:
-                # A copy's log start comes from the journal alone; the manager raises it there.
+            if log.config.is_coordinated:
+                # A tail's log start comes from the journal alone; the manager raises it there.
                 start = min(start, log.log_start_offset)
             elif start > log.log_start_offset:
                 recorded = await recorded_log_start(metadata, log.topic_id_partition)
@@ -59,7 +59,7 @@ async def refresh_release(log: PartitionLog, metadata: RemoteLogMetadataManager)
         ) from error
 
 
-async def _release_next_segment(log: PartitionLog, metadata: RemoteLogMetadataManager) -> bool:
+async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) -> bool:
     offset = max(log.diskless.released_offset, log.diskless.history_start)
     epoch = log.leader_epochs.epoch_for_offset(offset)
     if epoch is None or offset >= log.high_watermark:
@@ -79,7 +79,7 @@ async def _release_next_segment(log: PartitionLog, metadata: RemoteLogMetadataMa
     return end > offset
 
 
-def has_passed_barrier(partition: Partition) -> bool:
+def has_passed_barrier(partition: Replica) -> bool:
     """W3: whether no replica that can be elected holds a placeholder that this leader lacks.
 
     If the whole ISR crashes, the longest log wins, even one from outside the ISR. It cannot win
@@ -92,7 +92,7 @@ def has_passed_barrier(partition: Partition) -> bool:
     )
 
 
-def report(partition: Partition, floor: int) -> WalReport | None:
+def report(partition: Replica, floor: int) -> WalReport | None:
     """W4: enforces a floor and captures the references in one step. None: the partition must stay silent.
 
     Raises:

@@ -13,6 +13,7 @@ class DisklessSettings:
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
     puts_per_s: Annotated[float, PUTS_PER_SECOND]
     max_puts_per_s: Annotated[float | None, MAX_PUTS_PER_SECOND] = None
+    paces_producers: Annotated[bool, "diskless.producer.pacing.enable"] = True
     buffer_bytes: Annotated[int, "diskless.wal.buffer.bytes"]
     cache_bytes: Annotated[int, "diskless.cache.bytes"]
     segment_ms: Annotated[int, "diskless.segment.ms"]

@@ -2,15 +2,13 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
 from opentelemetry import metrics, trace
-
-from aquifer_broker.log.diskless.segment import DisklessSegment
 
 TRACER: Final = trace.get_tracer("aquifer_broker")
 _METER: Final = metrics.get_meter("aquifer_broker")
@@ -61,20 +59,22 @@ def commit_span(puts: Iterable[trace.Span]) -> AbstractContextManager[trace.Span
     return _shared_span(semconv.DISKLESS_COMMIT_SPAN, _sampled(puts), {})
 
 
+class ReadCause(NamedTuple):
+    """The records for which a download was first requested."""
+
+    partition: TopicIdPartition
+    offsets: range
+
+
 @contextmanager
-def read_span(
-    partition: TopicIdPartition, segment: DisklessSegment, batches: range
-) -> Iterator[None]:
-    """The span of a download from WAL files."""
+def read_span(file: WalFileId, size_bytes: int, cause: ReadCause | None) -> Iterator[None]:
+    """The span of a download from a WAL file. Without a cause, it is ahead of its readers."""
     with TRACER.start_as_current_span(semconv.DISKLESS_READ_SPAN.name) as span:
         if span.is_recording():
-            first, after = segment.offsets[batches.start], segment.offsets[batches.stop]
-            span.set_attributes(
-                partition_attributes(partition) | offset_attributes(first, after - 1)
-            )
-            span.set_attribute(semconv.BYTES.key, segment.size_of(batches))
-            if file := next(filter(None, segment.files[batches.start : batches.stop]), None):
-                span.set_attribute(semconv.WAL_FILE.key, str(file))
+            span.set_attributes({semconv.WAL_FILE.key: str(file), semconv.BYTES.key: size_bytes})
+            if cause is not None:
+                span.set_attributes(partition_attributes(cause.partition))
+                span.set_attributes(offset_attributes(cause.offsets.start, cause.offsets.stop - 1))
         yield
 
 

@@ -2,7 +2,7 @@
 
 A producer has a window: a limited number of requests in flight. The protocol tells neither its size
 nor the producer's backlog, so both are inferred from the requests of a connection. A wrong guess changes
-only when a WAL file is uploaded.
+only when a WAL file is uploaded, or when the producer sends its records to that file.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from aquifer_core.bounds.text import CLIENTS_BEHIND
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
@@ -21,6 +21,7 @@ from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.pacing import ProducerPacing
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.protocol.client import Client
@@ -54,8 +55,8 @@ class SentBatch(NamedTuple):
     @classmethod
     def of(cls, partition: TopicIdPartition, batch: RecordBatch) -> "SentBatch":
         """Copies the fields of the header."""
-        times_ms = batch.base_timestamp_ms, batch.max_timestamp_ms
-        return cls(partition, batch.size_bytes, *times_ms, batch.producer_id)
+        header = batch.header
+        return cls(partition, LOG_OVERHEAD_BYTES + header[1], header[7], header[8], header[9])
 
 
 Batches = Sequence[SentBatch]
@@ -82,11 +83,15 @@ class ProducerBehind:
 
 
 class _Sent(NamedTuple):
-    """A request without a response. It is fresh if a batch has not waited long and ends with a new record."""
+    """A request without a response. It is fresh if a batch has not waited long and ends with a new record.
+
+    It is full if it may have left records behind.
+    """
 
     arrived_s: float
     size_bytes: int
     is_fresh: bool
+    is_full: bool
 
 
 @dataclass(slots=True, kw_only=True)
@@ -119,6 +124,7 @@ class _Window:
         self.has_true_times = False
         self.responded_s = self.refuted_s = -inf
         self.backlog: _Backlog | None = None
+        self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
         self._most_in_flight = 0
         self._lagging: TopicIdPartition | None = None
@@ -128,11 +134,12 @@ class _Window:
 
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
         fresh_s = max(interval_s, _MIN_FRESH_S)
+        sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
+        self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
         # A stall is a long silence that ends as soon as a response is sent.
         silence_s = self._released_s - self._arrived_s
         if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
             self.size = self._most_in_flight
-        sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._most_in_flight = now_s, len(self.in_flight)
@@ -156,18 +163,24 @@ class _Window:
         # everything ends with a small request. Sizes vary, so that has to happen twice in a row.
         mean_bytes = self.in_flight_bytes / len(self.in_flight)
         ended_full = self._ended_full
-        self._ended_full = self.in_flight[-1].size_bytes >= _FULL_SHARE * mean_bytes
+        last_bytes = self.in_flight[-1].size_bytes
+        if self.in_flight[0].arrived_s < self.pacing.ends_s:
+            # The request that ends a pause is large, wherever it is in the window.
+            last_bytes = min(each.size_bytes for each in self.in_flight)
+        self._ended_full = last_bytes >= _FULL_SHARE * mean_bytes
         return self._ended_full or ended_full
 
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
         """Also notes a partition that lags while others do not, until a batch of it is recent again."""
-        total_bytes, is_fresh, lagging = 0, False, None
+        total_bytes, is_fresh, has_large, lagging = 0, False, False, None
         for partition, size_bytes, base_ms, max_ms, _ in batches:
             age_ms = now_ms - max_ms
             total_bytes += size_bytes
-            if age_ms > 2 * fresh_ms and size_bytes >= _LARGE_BATCH_BYTES:
-                lagging = partition
-                continue
+            if size_bytes >= _LARGE_BATCH_BYTES:
+                has_large = True
+                if age_ms > 2 * fresh_ms:
+                    lagging = partition
+                    continue
             if not is_fresh and -fresh_ms < age_ms < fresh_ms:
                 is_fresh = now_ms - base_ms < _LONG_WAIT_MS
                 self.has_true_times |= self._fresh_at_ms not in (None, max_ms)
@@ -176,7 +189,7 @@ class _Window:
                 self._lagging = None
         if lagging is not None:
             self._lagging, self._lagging_s = lagging, now_s
-        return _Sent(now_s, total_bytes, is_fresh)
+        return _Sent(now_s, total_bytes, is_fresh, has_large or total_bytes >= _FULL_REQUEST_BYTES)
 
 
 class ProducerWindows:
@@ -222,10 +235,18 @@ class ProducerWindows:
                 backlog.held_s += held_s
         return True
 
-    def responded(self, client: Client) -> None:
-        """Notes the response to the oldest request of `sent`."""
-        if (window := self._windows.get(client)) is not None and window.in_flight:
-            window.remove(self._now_s())
+    def responded(self, client: Client) -> int:
+        """Notes the response to the oldest request of `sent`. Returns the milliseconds for which the producer should pause."""
+        if (window := self._windows.get(client)) is None or not window.in_flight:
+            return 0
+        now_s = self._now_s()
+        # With a window of one, it may have nothing to send before it has the response.
+        is_stalled = len(window.in_flight) == window.size > 1
+        window.remove(now_s)
+        if not (client.may_pause and self._settings.paces_producers):
+            return 0
+        closes_s = min(each.next_closing_s() for each in self._writers)
+        return int(1000 * window.pacing.pause_s(now_s, closes_s, is_stalled=is_stalled))
 
     def check(self) -> None:
         """Records the metric and forgets closed connections. Call it every second."""
@@ -243,7 +264,8 @@ class ProducerWindows:
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""
         backlog = window.backlog
-        is_pressing = now_s - window.responded_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+        free_s = max(window.responded_s, window.pacing.ends_s)
+        is_pressing = now_s - free_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
         if backlog is not None and not window.has_true_times:
             # A steady load has equal requests too, but they shrink when responses come sooner.
             is_pressing &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
@@ -261,6 +283,7 @@ class ProducerWindows:
         if backlog is None or now_s - backlog.seen_s > _EVIDENCE_S:
             backlog = window.backlog = _Backlog(since_s=now_s, counted_s=now_s)
         backlog.seen_s = now_s
+        window.pacing.rest(now_s + _EVIDENCE_S)
         backlog.window_requests, backlog.window_bytes = window.size, window.in_flight_bytes
         if batches:
             size_bytes = window.in_flight[-1].size_bytes

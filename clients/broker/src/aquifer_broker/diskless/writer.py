@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import secrets
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
@@ -13,9 +13,9 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.journal.placeholder import Coordinates, make_placeholder
+from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -35,8 +35,12 @@ _PUT_TIMEOUT_S: Final = 10.0
 # Bookkeeping per batch, charged to the buffer until the batch has a result.
 _ENTRY_BYTES: Final = 2048
 _MAX_FILE_BATCHES: Final = 4096
+_EARLY_SHARE: Final = 0.9
+_IRREGULAR_S: Final = 5.0
+_ARRIVAL_POLL_S: Final = 0.001
 _FAILED_STREAMS: Final = 100_000
 _FAILURE_MEMORY_S: Final = 60.0
+_OK: Final = ErrorCode.none
 _TIMED_OUT: Final = CommitResult(ErrorCode.request_timed_out)
 
 _StreamKey = tuple[bytes, int, Hashable]
@@ -50,6 +54,7 @@ class WriteRequest:
     Attributes:
         deadline_s: In event loop time.
         on_failure: Called for each batch that fails. It must not block.
+        is_arriving: Further batches follow without a wait. A file that is due stays open for them.
     """
 
     connection: Hashable
@@ -57,13 +62,14 @@ class WriteRequest:
     deadline_s: float
     span: trace.Span = trace.INVALID_SPAN
     on_failure: Callable[[], None] | None = None
+    is_arriving: bool = False
     _open: dict["Write", None] = field(default_factory=dict, init=False)
     _timer: asyncio.TimerHandle | None = field(default=None, init=False)
     _done: asyncio.Future[None] | None = field(default=None, init=False)
 
     def seal(self) -> asyncio.Future[None]:
         """Call once, after the last batch. The future is done when all have a result, and must not be cancelled."""
-        self._done = asyncio.get_running_loop().create_future()
+        self._done, self.is_arriving = asyncio.get_running_loop().create_future(), False
         if not self._open:
             self._done.set_result(None)
         return self._done
@@ -91,7 +97,7 @@ class _File:
     """Times are the event loop's. `batches` is emptied by the upload."""
 
     opened_s: float
-    batches: list[tuple["Write", RecordBatch]] = field(default_factory=list)
+    batches: list[tuple["Write", bytes]] = field(default_factory=list)
     requests: dict[WriteRequest, None] = field(default_factory=dict)
     size_bytes: int = 0
     without_result: int = 0
@@ -106,12 +112,17 @@ class Write:
     partition: TopicIdPartition
     key: _StreamKey
     request: WriteRequest
-    sequence: int
+    header: BatchHeader
     result: CommitResult | None = None
     file: _File | None = None
-    stored: tuple[RecordBatch, Coordinates] | None = None
+    stored: Coordinates | None = None
     is_sent: bool = False
     waiter: asyncio.Future[CommitResult] | None = None
+
+    @property
+    def sequence(self) -> int:
+        """Of its first record; -1 unless the producer is idempotent."""
+        return self.header[11] if self.header[9] >= 0 else -1
 
     def future(self) -> asyncio.Future[CommitResult]:
         """The result, for those who cannot wait for the whole request. It must not be cancelled."""
@@ -163,7 +174,7 @@ class WalWriter:
         self._has_failed = False
         self._open: _File | None = None
         self._uploading_bytes = 0
-        self._closed_s = self._due_s = -inf
+        self._closed_s = self._due_s = self._closed_early_s = -inf
         self._timer: asyncio.TimerHandle | None = None
 
     def reconfigure(self, settings: DisklessSettings) -> None:
@@ -174,9 +185,9 @@ class WalWriter:
         self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
     ) -> Write:
         """Buffers a validated batch, waiting for room."""
-        sequence = batch.base_sequence if batch.producer_id >= 0 else -1
-        write = Write(partition, _key(partition, batch, request.connection), request, sequence)
-        refusal, size_bytes = self._committer.refusal(), batch.size_bytes
+        header = batch.header
+        write = Write(partition, _key(partition, header, request.connection), request, header)
+        refusal, size_bytes = self._committer.refusal(), LOG_OVERHEAD_BYTES + header[1]
         if refusal is None and not self.buffer.try_acquire(size_bytes + _ENTRY_BYTES):
             refusal = await self._await_room(size_bytes + _ENTRY_BYTES, request.deadline_s)
         if refusal is not None:
@@ -205,6 +216,15 @@ class WalWriter:
         """As `add`, with a future for this batch."""
         return (await self.add(partition, batch, request)).future()
 
+    def next_closing_s(self) -> float:
+        """When the next file will close: infinity while the writer is idle, and the past while files close early."""
+        now_s, interval_s = self._loop.time(), self._settings.interval_s
+        if self._open is None and now_s > self._closed_s + 2 * interval_s:
+            return inf
+        if now_s < self._closed_early_s + _IRREGULAR_S:
+            return -inf
+        return self._closed_s + interval_s if self._open is None else self._due_s
+
     def hurry(self, connection: Hashable, since_s: float) -> float:
         """Uploads the open file as early as the cap allows, if it has all that a connection wrote since then.
 
@@ -227,11 +247,13 @@ class WalWriter:
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
     ) -> bool:
         """Waits for the diskless batches that precede a classic one; False if one failed."""
-        stream = self._streams.get(_key(partition, batch, connection)) if self._streams else None
+        stream = (
+            self._streams.get(_key(partition, batch.header, connection)) if self._streams else None
+        )
         if not stream:
             return True
         done, _ = await asyncio.wait([write.future() for write in stream])
-        return all(each.result().error is ErrorCode.none for each in done)
+        return all(each.result().error is _OK for each in done)
 
     def give_up(self, cause: str) -> None:
         """Fails all batches without a result, so that their producers turn to another broker."""
@@ -263,10 +285,18 @@ class WalWriter:
             self._timer.cancel()
         self._due_s, self._timer = due_s, self._loop.call_at(due_s, self._close_due_file)
 
-    def _close_due_file(self) -> None:
-        """While uploads are backlogged, a small file would only cost another request, so it stays open."""
+    def _close_due_file(self, arriving: Iterable[WriteRequest] | None = None) -> None:
+        """While uploads are backlogged, a small file would only cost another request, so it stays open.
+
+        It also waits briefly for the rest of the requests that it has begun, which would else need the next file too.
+        """
         self._timer = None
-        if self._uploading_bytes <= self._backlog_bytes:
+        if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
+            return
+        arriving = [each for each in arriving or file.requests if each.is_arriving]
+        if arriving and self._loop.time() < self._due_s + self._settings.interval_s / 2:
+            self._timer = self._loop.call_later(_ARRIVAL_POLL_S, self._close_due_file, arriving)
+        else:
             self._close_file()
 
     def _close_file(self) -> None:
@@ -275,7 +305,10 @@ class WalWriter:
         if self._timer is not None:
             self._timer.cancel()
         self._open = self._timer = None
-        self._closed_s = file.closed_s = self._loop.time()
+        file.closed_s = self._loop.time()
+        if file.closed_s < self._closed_s + _EARLY_SHARE * self._settings.interval_s:
+            self._closed_early_s = file.closed_s
+        self._closed_s = file.closed_s
         telemetry.record_stage("gather", self._closed_s - file.opened_s)
         self._uploading_bytes += file.size_bytes
         self._tasks.start(self._upload(file))
@@ -309,25 +342,23 @@ class WalWriter:
     async def _put(self, file_id: WalFileId, file: _File) -> None:
         groups = self._by_partition(file)
         sections = [
-            WalSection(group[0][0].partition, [batch.data for _, batch in group])
-            for group in groups
+            WalSection(group[0][0].partition, [data for _, data in group]) for group in groups
         ]
         started_s = self._loop.time()
         async with asyncio.timeout(_PUT_TIMEOUT_S):
             await self._store.put(file_id, sections)
         position, file.stored_s = 0, self._loop.time()
-        for write, batch in itertools.chain.from_iterable(groups):
-            coordinates = Coordinates(file_id, position, batch.size_bytes, batch.crc)
-            write.stored = make_placeholder(batch, file_id, position), coordinates
-            position += coordinates.size_bytes
+        for write, data in itertools.chain.from_iterable(groups):
+            write.stored = Coordinates(file_id, position, len(data), write.header[4])
+            position += len(data)
         telemetry.record_stage("put", file.stored_s - started_s)
         telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
         telemetry.PUT_BYTES.add(position)
         self._on_stored(file_id, sections)
 
-    def _by_partition(self, file: _File) -> list[list[tuple[Write, RecordBatch]]]:
+    def _by_partition(self, file: _File) -> list[list[tuple[Write, bytes]]]:
         """Partitions of one leader are adjacent in a file, so that it reads them with one request."""
-        groups: dict[tuple[int, bytes, int], list[tuple[Write, RecordBatch]]] = {}
+        groups: dict[tuple[int, bytes, int], list[tuple[Write, bytes]]] = {}
         leaders = Leaders(self._view)
         for each in file.batches:
             partition = each[0].partition
@@ -342,22 +373,21 @@ class WalWriter:
         for key in {write.key: None for write, _ in file.batches}:
             predecessor = None
             for write in self._streams.get(key, ()):
-                if write.stored is None:
+                if (coordinates := write.stored) is None:
                     break
-                placeholder, coordinates = write.stored
                 if not write.is_sent:
                     write.is_sent = True
-                    if predecessor is None and self._follows_failure(write):
+                    if predecessor is None and self._has_failed and self._follows_failure(write):
                         predecessor = coordinates
-                    options, on_result = write.request.options, partial(self._complete, write)
                     ready.append(
                         StoredBatch(
                             write.partition,
-                            placeholder,
+                            write.header,
+                            encode_placeholder(write.header, coordinates[0], coordinates[1]),
                             coordinates,
                             predecessor,
-                            options,
-                            on_result,
+                            write.request.options,
+                            partial(self._complete, write),
                         )
                     )
                 predecessor = coordinates
@@ -371,7 +401,7 @@ class WalWriter:
     def _complete(self, write: Write, result: CommitResult) -> None:
         if write.result is not None:
             return
-        if result.error is not ErrorCode.none:
+        if result.error is not _OK:
             self._note_failure(write, result)
             stream = list(self._streams[write.key])
             for successor in stream[stream.index(write) + 1 :]:
@@ -398,9 +428,9 @@ class WalWriter:
             del self._streams[write.key]
         assert file is not None
         file.without_result -= 1
-        if result.error is not ErrorCode.none:
+        if result.error is not _OK:
             if write.is_sent and write.stored is not None:
-                self._committer.abandon(write.stored[1])
+                self._committer.abandon(write.stored)
         elif not file.without_result:
             now_s = self._loop.time()
             self.round_trip_s = now_s - file.closed_s
@@ -411,24 +441,25 @@ class WalWriter:
         write.request.untrack(write)
 
 
-def _detached(batch: RecordBatch, size_bytes: int) -> RecordBatch:
+def _detached(batch: RecordBatch, size_bytes: int) -> bytes:
     """Copies a batch only if it is a view that would keep a larger buffer in memory."""
-    owner = batch.data.obj
-    is_whole = isinstance(owner, bytes) and len(owner) == size_bytes
-    return batch if is_whole else RecordBatch(bytes(batch.data))
+    owner = (data := batch.data).obj
+    return owner if isinstance(owner, bytes) and len(owner) == size_bytes else bytes(data)
 
 
-def _key(partition: TopicIdPartition, batch: RecordBatch, connection: Hashable) -> _StreamKey:
-    producer_id = batch.producer_id
-    sender = connection if producer_id < 0 else (producer_id, batch.producer_epoch)
-    return partition.topic_id.raw, partition.partition, sender
+def _key(partition: TopicIdPartition, header: BatchHeader, connection: Hashable) -> _StreamKey:
+    return (
+        partition.topic_id.raw,
+        partition.partition,
+        connection if header[9] < 0 else header[9:11],
+    )
 
 
 def _set_result(write: Write, result: CommitResult) -> None:
     write.result = result
     if write.waiter is not None:
         write.waiter.set_result(result)
-    if result.error is not ErrorCode.none:
+    if result.error is not _OK:
         telemetry.FAILED_BATCHES.add(1, {semconv.KAFKA_ERROR.key: result.error.name.upper()})
         if write.request.on_failure is not None:
             write.request.on_failure()

@@ -42,6 +42,8 @@ class ApiVersionsHandler:
             texts = (call.body.client_software_name, call.body.client_software_version)
             if not all(_SOFTWARE.fullmatch(text) for text in texts):
                 error = ErrorCode.invalid_request
+            # It logs a warning for every response with a throttle time.
+            call.client.may_pause &= not texts[0].startswith("kafka-python")
         return {
             "error_code": error,
             "api_keys": [

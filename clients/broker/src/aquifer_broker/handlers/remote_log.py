@@ -6,7 +6,7 @@ from typing import Protocol
 
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.writer import BufferChain
 
@@ -18,7 +18,7 @@ class RemoteReadRequest:
     `reader` identifies the client, by identity, for fair sharing of concurrent reads.
     """
 
-    log: PartitionLog
+    log: Log
     leader_epoch: int
     fetch_offset: int
     max_bytes: int
@@ -53,16 +53,14 @@ class RemoteLog(Protocol):
         """Whether reads have stalled for so long that a timed-out read should return an error."""
         ...
 
-    async def offset_for_timestamp(
-        self, log: PartitionLog, timestamp_ms: int
-    ) -> TimestampAndOffset | None:
+    async def offset_for_timestamp(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
         """First remote record at or after a time, below the local log; None: look locally."""
         ...
 
-    async def max_timestamps(self, log: PartitionLog) -> Sequence[int]:
+    async def max_timestamps(self, log: Log) -> Sequence[int]:
         """The largest timestamp of each remote segment below the local log, in descending order."""
         ...
 
-    def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
+    def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
         ...

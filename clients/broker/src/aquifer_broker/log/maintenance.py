@@ -11,6 +11,7 @@ from aquifer_core.errors import AquiferError, NotLeaderError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.disk_work import on_disk
@@ -50,11 +51,13 @@ class LogMaintenance:
         self,
         *,
         logs: Callable[[], Collection[PartitionLog]],
+        tails: Callable[[], Collection[Log]],
         dirs: LogDirSet,
         cleaner: FileCleaner,
         settings: LogManagerSettings,
     ) -> None:
         self._logs = logs
+        self._tails = tails
         self._dirs = dirs
         self._settings = settings
         self._rolled: set[TopicIdPartition] = set()
@@ -112,6 +115,11 @@ class LogMaintenance:
         self._rolled.add(topic_id_partition)
         self._flush_loop.wake()
 
+    def announce(self, topic_id_partition: TopicIdPartition) -> None:
+        """Notifies the listeners of a rolled segment that needs no flush."""
+        for listener in self._listeners:
+            listener(topic_id_partition)
+
     def seconds_since_success(self) -> dict[str, float]:
         """Age of the last success of each loop."""
         return {loop.name: loop.seconds_since_success() for loop in self._loops}
@@ -128,8 +136,7 @@ class LogMaintenance:
             if not flushed:
                 self._rolled.add(log.topic_id_partition)
                 return
-            for listener in self._listeners:
-                listener(log.topic_id_partition)
+            self.announce(log.topic_id_partition)
 
         async with asyncio.TaskGroup() as group:
             for log in logs:
@@ -143,7 +150,7 @@ class LogMaintenance:
     async def run_retention(self) -> int:
         """One retention pass over every log; number of segments deleted."""
         deleted = 0
-        for log in self._logs():
+        for log in (*self._logs(), *self._tails()):
             try:
                 deleted += await log.apply_local_retention()
             except AquiferError as error:
@@ -154,7 +161,7 @@ class LogMaintenance:
 
     async def expire_producers(self) -> None:
         """Removes the state of inactive producers from every log."""
-        for log in self._logs():
+        for log in (*self._logs(), *self._tails()):
             log.remove_expired_producers(self._settings.producer_id_expiration_ms)
             await asyncio.sleep(0)
 
@@ -183,7 +190,7 @@ class LogMaintenance:
         return True
 
     @staticmethod
-    def _report(log: PartitionLog, error: AquiferError) -> None:
+    def _report(log: Log, error: AquiferError) -> None:
         # An offline directory is reported when it fails, and a log may be deleted during a pass.
         level = (
             logger.debug if isinstance(error, LogStorageError | NotLeaderError) else logger.error

@@ -14,18 +14,20 @@ from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.process.open_files import raise_open_files_limit
 
+from aquifer_broker.log.append.recent import RecentAppends
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.diskless.scratch import scratch_logs_in
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
+from aquifer_broker.log.tail.log import Tail
 
 logger = structlog.get_logger(__name__)
 
@@ -35,7 +37,7 @@ _Key = tuple[str, int]
 
 
 class LogManager:
-    """Owner of every `PartitionLog`.
+    """Owner of every `PartitionLog` and `Tail`.
 
     An async context manager: entering locks and reads the log dirs, leaving flushes and closes
     every log. A log is loaded (and recovered if it has to be) by `open_log`, when its topic's
@@ -69,13 +71,17 @@ class LogManager:
             lost=lost_log_dirs,
         )
         self._logs: dict[_Key, PartitionLog] = {}
-        self._by_topic: dict[str, set[PartitionLog]] = {}
+        self._tails: dict[_Key, Tail] = {}
+        self._by_topic: dict[str, set[Log]] = {}
+        self._growth_listeners: list[Callable[[int], None]] = []
         self._locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
+        self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
         self._offline_listeners: list[Callable[[Path], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
+            tails=self.tails,
             dirs=self._dirs,
             cleaner=self._cleaner,
             settings=settings or LogManagerSettings(),
@@ -94,8 +100,6 @@ class LogManager:
         await on_disk(self._dirs.open)
         for path in self._dirs.leftovers:
             self._cleaner.schedule([path], 0)
-        for log_dir in self._dirs.online:
-            self._cleaner.schedule(await on_disk(scratch_logs_in, log_dir.path), 0)
         await self._running.enter_async_context(self._maintenance)
         return self
 
@@ -114,10 +118,12 @@ class LogManager:
                     failed.add(log.directory.parent)
 
         await asyncio.gather(*map(close, self._logs.values()))
-        self._cleaner.schedule([log.directory for log in self._logs.values() if log.is_scratch], 0)
         await self._cleaner.remove_all()
         await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
+        for tail in self._tails.values():
+            tail.close()
         self._logs.clear()
+        self._tails.clear()
         self._by_topic.clear()
 
     def previous_broker_epoch(self) -> int:
@@ -129,23 +135,31 @@ class LogManager:
         self._dirs.broker_epoch = broker_epoch
 
     def get(self, topic: str, partition: int) -> PartitionLog | None:
-        """The log if it is open here. A scratch log is lost with its log dir.
+        """The log if it is open here, on a disk.
 
         Raises:
             LogStorageError: it is in an offline log dir.
         """
         key = (topic, partition)
         self._dirs.check_online(key)
-        log = self._logs.get(key)
-        return None if log is not None and log.is_scratch and not log.is_online else log
+        return self._logs.get(key)
+
+    def find(self, topic: str, partition: int) -> Log | None:
+        """As `get`, but a tail will do as well."""
+        return self._tails.get((topic, partition)) or self.get(topic, partition)
+
+    def has(self, topic_id_partition: TopicIdPartition) -> bool:
+        """Whether `find` has a log with exactly this topic id."""
+        log = self.find(topic_id_partition.topic, topic_id_partition.partition)
+        return log is not None and log.topic_id_partition == topic_id_partition
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""
-        return tuple(
-            log
-            for key, log in self._logs.items()
-            if (log.is_online if log.is_scratch else self._dirs.home_of(key).guard.online)
-        )
+        return tuple(log for key, log in self._logs.items() if self._dirs.home_of(key).guard.online)
+
+    def tails(self) -> Collection[Tail]:
+        """Every tail."""
+        return tuple(self._tails.values())
 
     async def open_log(
         self,
@@ -170,13 +184,14 @@ class LogManager:
         key = (topic_id_partition.topic, topic_id_partition.partition)
         async with self._lock(key):
             log = self._logs.get(key)
-            if log is not None and log.topic_id_partition != topic_id_partition:
+            if key in self._tails or (log and log.topic_id_partition != topic_id_partition):
                 await self._remove(key, DELETE_SUFFIX)
                 log = None
             if log is None:
                 home = await self._find_home(topic_id_partition, log_dir, is_new=is_new)
                 log = await self._load(topic_id_partition, config or self._default_config, home)
-                self._add(key, log)
+                self._logs[key] = log
+                self._by_topic.setdefault(key[0], set()).add(log)
                 if log.recovery_point < log.active_base_offset:
                     # Segments that a crash left in the page cache need a flush, like newly rolled
                     # ones.
@@ -188,26 +203,16 @@ class LogManager:
             log.set_replicated(replicated)
             return log
 
-    async def create_scratch_log(
-        self, topic_id_partition: TopicIdPartition, config: LogConfig
-    ) -> PartitionLog:
-        """An empty copy of a coordinated partition, in place of any open log of that name.
-
-        Raises:
-            LogStorageError: Its log dir failed, or all are offline.
-        """
+    async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
+        """An empty tail, in place of any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         async with self._lock(key):
-            if key in self._logs:
+            if key in self._logs or key in self._tails:
                 await self._remove(key, DELETE_SUFFIX)
-            if not (online := self._dirs.online):
-                raise LogStorageError("every log dir is offline")
-            home = online[len(self._logs) % len(online)]
-            log = await PartitionLog.create_scratch(
-                home.path, topic_id_partition, config, self._resources(home)
-            )
-            self._add(key, log)
-            return log
+            tail = Tail(topic_id_partition, config, self._clock, self._maintenance.announce)
+            self._tails[key] = tail
+            self._by_topic.setdefault(key[0], set()).add(tail)
+            return tail
 
     async def delete_log(self, topic: str, partition: int) -> None:
         """Renames the directory to `-delete`, which is removed later; idempotent."""
@@ -240,21 +245,21 @@ class LogManager:
         Raises:
             RemoteResourceNotFoundError: (PARTITION_NOT_FOUND) the log is not open here.
             InvalidConfigurationError: the dir is not in `log.dirs`.
-            InvalidRequestError: it is a scratch log.
+            InvalidRequestError: it is a tail.
             LogStorageError: the log's dir or the new one is offline.
         """
         async with self._lock((topic, partition)):
             log = self.get(topic, partition)
             target = self._dirs.find(log_dir)
+            if (topic, partition) in self._tails:
+                raise InvalidRequestError(
+                    f"{topic}-{partition} is a coordinated partition, which is in no log dir;"
+                    " leave it out of the reassignment"
+                )
             if log is None:
                 raise RemoteResourceNotFoundError(
                     f"{topic}-{partition} is not on this broker",
                     reason=ErrorReason.PARTITION_NOT_FOUND,
-                )
-            if log.is_scratch:
-                raise InvalidRequestError(
-                    f"{topic}-{partition} is a disposable copy of a coordinated partition;"
-                    " leave it out of the reassignment"
                 )
             await self._moves.start(log, target)
 
@@ -287,6 +292,10 @@ class LogManager:
         """Calls the listener in the event loop when rolled segments are durable; it must not block."""
         self._maintenance.on_rolled(listener)
 
+    def on_grown(self, listener: Callable[[int], None]) -> None:
+        """Calls the listener with the size of every append to a disk; it must not block."""
+        self._growth_listeners.append(listener)
+
     def on_config_changed(self, listener: Callable[[str], None]) -> None:
         """Calls the listener with the topic whenever `update_topic_config` changed a log; it must not block."""
         self._config_listeners.append(listener)
@@ -311,9 +320,9 @@ class LogManager:
         """Held while a log is opened, deleted or starts to move."""
         return self._locks.setdefault(key, asyncio.Lock())
 
-    def _add(self, key: _Key, log: PartitionLog) -> None:
-        self._logs[key] = log
-        self._by_topic.setdefault(key[0], set()).add(log)
+    def _grown(self, size_bytes: int) -> None:
+        for listener in self._growth_listeners:
+            listener(size_bytes)
 
     async def _find_home(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
@@ -353,6 +362,8 @@ class LogManager:
             cleaner=self._cleaner,
             clock=self._clock,
             on_rolled=self._maintenance.rolled,
+            on_grown=self._grown,
+            recent=self._recent,
             log_dir_id=home.id,
         )
 
@@ -366,15 +377,15 @@ class LogManager:
 
     async def _remove(self, key: _Key, suffix: str) -> None:
         await self._moves.cancel(key)
-        log = self._logs.pop(key, None)
+        log = self._logs.pop(key, None) or self._tails.pop(key, None)
         if log is not None:
             self._by_topic[key[0]].remove(log)
             if not self._by_topic[key[0]]:
                 del self._by_topic[key[0]]
-            await log.retire()
-            if log.is_scratch:
-                self._cleaner.schedule([log.directory], 0)
+            if isinstance(log, Tail):
+                log.close()
                 return
+            await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):

@@ -6,13 +6,11 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import structlog
-from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
-from aquifer_core.producers.entry import ProducerEntry
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData
@@ -21,6 +19,7 @@ from aquifer_broker.log.append.appender import append_records
 from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.base import Log, always
 from aquifer_broker.log.compaction.compactor import CleanerSettings, LogCompactor
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.guard import LogGuard
@@ -29,15 +28,8 @@ from aquifer_broker.log.dirs.log_dir import LogDir
 from aquifer_broker.log.dirs.move_completion import install_copy
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.diskless.log import DisklessLog
-from aquifer_broker.log.diskless.scratch import create_scratch_log
-from aquifer_broker.log.losses import Losses
 from aquifer_broker.log.producers.snapshots import write_snapshot
-from aquifer_broker.log.reader import (
-    local_aborted_transactions,
-    read_log,
-    read_materialised,
-    size_between,
-)
+from aquifer_broker.log.reader import local_aborted_transactions, read_log, size_between
 from aquifer_broker.log.recovery.epoch_rebuild import add_older_entries
 from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
@@ -51,29 +43,21 @@ from aquifer_broker.log.segments.timestamp_lookup import find_by_timestamp, find
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.usage import LogUsage
 from aquifer_broker.log.values import (
-    ActiveProducer,
     AppendInfo,
     AppendOrigin,
     FetchIsolation,
-    LogOffsets,
     LogRead,
     TimestampAndOffset,
 )
-from aquifer_broker.log.waiters import LogWaiters
 
 logger = structlog.get_logger(__name__)
 
 
-def _always() -> None:
-    """Admits every change."""
-
-
-class PartitionLog:
-    """The local log of one partition. Created by `LogManager`; lives in the event loop's thread.
+class PartitionLog(Log):
+    """The local log of one partition. Created by `LogManager`.
 
     An append is one vectored write to the page cache in the event loop; whatever may wait for the disk runs in a thread.
     Every method that touches the disk raises `LogStorageError` when the log dir is offline.
-    Only this class moves the log start offset.
 
     A change may have to wait for another one. Its `admit` callback runs after that wait, in the same step as the change begins, and
     raises to prevent it: that is where leadership is checked.
@@ -82,15 +66,14 @@ class PartitionLog:
         checked_epoch: The leader epoch for which the log was last found fit to lead; -1: none since it was opened.
     """
 
+    _state: LogState
+    diskless: DisklessLog
+
     def __init__(self, state: LogState, resources: LogResources) -> None:
         """Wraps a loaded log; use `open`."""
-        self._state = state
         self._guard = LogGuard(resources.guard, str(state.topic_id_partition))
-        self.diskless = DisklessLog(state, self._guard)
-        self.usage = LogUsage(state)
-        self.losses = Losses()
+        super().__init__(state, resources.clock, DisklessLog(state, self._guard), LogUsage(state))
         self.checked_epoch = -1
-        self._waiters = LogWaiters()
         self._resources = resources
         self._replicated = True
         self._flushed_ms = resources.clock.now_ms()
@@ -128,25 +111,6 @@ class PartitionLog:
             )
         return cls(state, resources)
 
-    @classmethod
-    async def create_scratch(
-        cls,
-        log_dir: Path,
-        topic_id_partition: TopicIdPartition,
-        config: LogConfig,
-        resources: LogResources,
-    ) -> "PartitionLog":
-        """An empty copy of a coordinated partition. Raises as `open` does."""
-        with resources.guard, needs_free_file(log_dir):
-            state = await on_disk(
-                create_scratch_log, log_dir, topic_id_partition, config, resources.clock.now_ms()
-            )
-        return cls(state, resources)
-
-    @property
-    def topic_id_partition(self) -> TopicIdPartition:
-        return self._state.topic_id_partition
-
     @property
     def directory(self) -> Path:
         return self._state.directory
@@ -154,47 +118,7 @@ class PartitionLog:
     @property
     def log_dir(self) -> Path:
         """The entry of `log.dirs` that holds it."""
-        return self._state.directory.parents[self._state.is_scratch]
-
-    @property
-    def is_scratch(self) -> bool:
-        """Whether the log ends with the process."""
-        return self._state.is_scratch
-
-    @property
-    def config(self) -> LogConfig:
-        """The effective configuration."""
-        return self._state.config
-
-    @property
-    def offsets(self) -> LogOffsets:
-        """All offsets at this moment."""
-        return self._state.offsets()
-
-    @property
-    def log_start_offset(self) -> int:
-        """First offset of the log, remote part included."""
-        return self._state.log_start_offset
-
-    @property
-    def local_log_start_offset(self) -> int:
-        """First offset on the local disk; the log start when the topic is not tiered."""
-        return self._state.local_log_start_offset
-
-    @property
-    def high_watermark(self) -> int:
-        """Offset after the last record that consumers see."""
-        return self._state.high_watermark
-
-    @property
-    def last_stable_offset(self) -> int:
-        """Offset up to which every transaction is decided."""
-        return self._state.last_stable_offset
-
-    @property
-    def log_end_offset(self) -> int:
-        """Offset of the next record."""
-        return self._state.log_end_offset
+        return self._state.directory.parent
 
     @property
     def recovery_point(self) -> int:
@@ -207,23 +131,15 @@ class PartitionLog:
         return self._state.checkpointed_recovery_point
 
     @property
-    def highest_offset_in_remote_storage(self) -> int:
-        """-1: none known."""
-        return self._state.highest_offset_in_remote_storage
-
-    @property
     def size_bytes(self) -> int:
-        """Bytes of all `.log` files."""
         return self._state.segments.size_bytes
 
     @property
     def logical_bytes(self) -> int:
-        """As `size_bytes`, counting each placeholder as the batch that it refers to."""
         return self._state.segments.logical_bytes
 
     @property
     def local_only_bytes(self) -> int:
-        """Bytes of the segments that are not known to be remote, the active one included."""
         highest = self._state.highest_offset_in_remote_storage
         return sum(
             self._state.segments.logical_bytes_of(segment)
@@ -233,18 +149,11 @@ class PartitionLog:
 
     @property
     def segment_count(self) -> int:
-        """Number of local segments, the active one included."""
         return len(self._state.segments)
 
     @property
     def active_base_offset(self) -> int:
-        """Base offset of the active segment."""
         return self._state.segments.active.base_offset
-
-    @property
-    def tiering_enabled(self) -> bool:
-        """Whether the topic is tiered."""
-        return self._state.config.tiered
 
     @property
     def may_lack_records(self) -> bool:
@@ -253,10 +162,6 @@ class PartitionLog:
 
     @property
     def lacks_leader_epochs(self) -> bool:
-        """Whether the epochs of the remote part are unknown because the checkpoint was lost.
-
-        Until they are restored, remote segments must not be checked against the lineage.
-        """
         state = self._state
         if state.epochs_completed or state.log_start_offset >= state.local_log_start_offset:
             return False
@@ -264,24 +169,7 @@ class PartitionLog:
         return earliest is None or earliest.start_offset > state.log_start_offset
 
     @property
-    def leader_epochs(self) -> LeaderEpochCache:
-        """The leader epochs; read-only, use `assign_epoch_start` to change them."""
-        return self._state.leader_epochs
-
-    @property
-    def latest_epoch(self) -> int | None:
-        """The highest leader epoch known."""
-        latest = self._state.leader_epochs.latest
-        return None if latest is None else latest.epoch
-
-    @property
-    def last_record_epoch(self) -> int | None:
-        """The leader epoch of the last record, local or remote; None if it is unknown."""
-        return self._state.leader_epochs.epoch_for_offset(self._state.log_end_offset - 1)
-
-    @property
     def is_online(self) -> bool:
-        """Whether the log exists and its log dir works."""
         return self._guard.online
 
     @property
@@ -289,43 +177,13 @@ class PartitionLog:
         """Whether a truncation, restart or move is in progress, so that the end offset cannot be relied on."""
         return self._restructuring.locked()
 
-    def upper_bound(self, isolation: FetchIsolation) -> int:
-        """The exclusive upper offset bound of a read with this isolation."""
-        return self._state.upper_bound(isolation)
-
     def size_between(self, start_offset: int, end_offset: int) -> int:
-        """Bytes of the local batches from one offset up to another, exclusive."""
         with self._guard:
             return size_between(self._state, start_offset, end_offset)
 
     def rolled_between(self, start_offset: int, end_offset: int) -> bool:
-        """Whether a segment starts at or after one offset and below another."""
         last = self._state.segments.floor(end_offset - 1)
         return last is not None and last.base_offset >= start_offset
-
-    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """(epoch, end offset) for OffsetForLeaderEpoch; (-1, -1) when unknown."""
-        return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
-
-    def producer(self, producer_id: int) -> ProducerEntry | None:
-        """The live state of a producer; do not modify it."""
-        return self._state.producers.get(producer_id)
-
-    def active_producers(self) -> Sequence[ActiveProducer]:
-        """For DescribeProducers."""
-        return [
-            ActiveProducer(
-                producer_id=entry.producer_id,
-                producer_epoch=entry.epoch,
-                last_sequence=entry.last_sequence,
-                last_timestamp_ms=entry.last_timestamp_ms,
-                coordinator_epoch=entry.coordinator_epoch,
-                current_txn_start_offset=(
-                    -1 if entry.txn_first_offset is None else entry.txn_first_offset
-                ),
-            )
-            for entry in self._state.producers.entries()
-        ]
 
     async def read(
         self,
@@ -335,24 +193,10 @@ class PartitionLog:
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """File bytes from the batch holding `fetch_offset`, of one segment, never past the bound of the isolation.
-
-        Only LOG_END returns placeholders. Other reads materialise them, and raise `UnavailableError` if they cannot.
-        They also start after empty batches, unless no records follow.
-
-        Raises:
-            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is remote when
-                log_start_offset <= fetch_offset < local_log_start_offset.
-        """
         with self._guard:
             if (located := self.diskless.locate(fetch_offset, isolation)) is not None:
-                return await read_materialised(
-                    self._state,
-                    self.diskless,
-                    located,
-                    max_bytes,
-                    min_one_batch=min_one_batch,
-                    isolation=isolation,
+                return await self.diskless.read(
+                    located, max_bytes, min_one_batch=min_one_batch, isolation=isolation
                 )
             return await read_log(
                 self._state,
@@ -362,42 +206,35 @@ class PartitionLog:
                 isolation=isolation,
             )
 
-    def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Calls back in the loop after every move of end offset, high watermark or last stable
-        offset; returns an unsubscribe function.
-        """
-        return self._waiters.subscribe(callback)
-
-    async def wait_for_data(
-        self, offset: int, isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK
-    ) -> None:
-        """Returns once a record at `offset` is readable. Use with `asyncio.timeout`."""
-        await self._waiters.wait_until(lambda: self._state.upper_bound(isolation) > offset)
+    def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
+        state = self._state
+        if not self._guard.online or offset < state.local_log_start_offset:
+            return None
+        if (
+            isolation is not FetchIsolation.LOG_END
+            and state.segments.active in state.segments.diskless
+        ):
+            return self.diskless.read_now(offset, max_bytes, isolation)
+        return state.recent.read(offset, state.upper_bound(isolation), max_bytes)
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
-        """First record of the local log at or after a timestamp, if any."""
         with self._guard:
             return await find_by_timestamp(self._state, self.diskless, timestamp_ms)
 
     async def max_timestamp(self) -> TimestampAndOffset | None:
-        """The record with the largest timestamp of the local log; None: there is none."""
         with self._guard:
             return await find_max_timestamp(self._state, self.diskless)
 
     def rolled_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """From the segment holding `from_offset` on, without the active one; at most `limit`."""
         with self._guard:
             return describe_rolled_segments(self._state, from_offset, limit)
 
     def copyable_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """Like `rolled_segments`, but only flushed ones.
-
-        Unflushed data must not be copied: after a power cut the log would reuse its offsets for other records.
-        """
+        """Only flushed ones: after a power cut the log would reuse the offsets of the others."""
         durable_end = self._state.recovery_point
         rolled = self.rolled_segments(from_offset, limit)
         return [segment for segment in rolled if segment.end_offset < durable_end]
@@ -405,20 +242,10 @@ class PartitionLog:
     def aborted_transactions(
         self, fetch_offset: int, upper_bound: int
     ) -> Sequence[AbortedTransaction]:
-        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
-
-        Raises:
-            CorruptIndexError: A transaction index is corrupt.
-        """
         with self._guard:
             return local_aborted_transactions(self._state, fetch_offset, upper_bound)
 
     def segment_data(self, base_offset: int) -> AbstractAsyncContextManager[LogSegmentData]:
-        """`async with` the parts of a rolled segment; its files stay readable inside.
-
-        Raises:
-            RemoteResourceNotFoundError: no such rolled segment.
-        """
         return export_segment(self._state, base_offset, self._guard, self.diskless)
 
     async def append(
@@ -427,7 +254,7 @@ class PartitionLog:
         *,
         leader_epoch: int,
         origin: AppendOrigin = AppendOrigin.CLIENT,
-        admit: Callable[[], None] = _always,
+        admit: Callable[[], None] = always,
     ) -> AppendInfo:
         """Checks and appends record batches. Offsets and leader epoch are set, except with origin REPLICATION.
 
@@ -473,52 +300,16 @@ class PartitionLog:
         if kept != state.high_watermark:
             state.high_watermark = kept
             state.producers.on_high_watermark(kept)
-            self._waiters.wake()
+            self.waiters.wake()
         return kept
 
-    def update_highest_offset_in_remote_storage(self, offset: int) -> None:
-        """Records the highest copied offset; never decreases."""
-        state = self._state
-        state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
-
-    def serve_remotely_below(self, offset: int) -> None:
-        """Raises the local log start to a released offset, because WAL files below it may be gone."""
-        if offset > self._state.first_local_offset:
-            self._state.first_local_offset = offset
-            self._waiters.wake()
-
-    async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
-        """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.
-
-        Local segments wholly below it are deleted by the next retention pass.
-
-        Raises:
-            OffsetOutOfRangeError: above the high watermark.
-        """
-        state = self._state
-        if offset > state.high_watermark:
-            raise OffsetOutOfRangeError(
-                f"log start offset {offset} of {state.topic_id_partition} is above the high watermark {state.high_watermark}"
-            )
-        if offset <= state.log_start_offset:
-            return False
-        logger.info(
-            "log_start_offset_raised",
-            partition=str(state.topic_id_partition),
-            before=state.log_start_offset,
-            after=offset,
-            reason=reason,
-        )
-        self._advance_log_start(offset)
-        self._waiters.wake()
-        return True
-
-    async def truncate_to(self, offset: int, *, admit: Callable[[], None] = _always) -> bool:
+    async def truncate_to(self, offset: int, *, admit: Callable[[], None] = always) -> bool:
         """Durably drops the batches from the one that holds `offset` on; True when something was dropped."""
         async with self._restructuring:
             admit()
             with self._guard:
                 state = self._state
+                state.recent.appends.clear()
                 offset = batch_start(state, offset)
                 await self._compactor.before_truncation(offset)
                 start = min(state.log_start_offset, offset)
@@ -529,7 +320,7 @@ class PartitionLog:
                     state.log_start_offset = start
                     state.first_local_offset = min(state.first_local_offset, offset)
                     dropped = await truncate_log(state, offset)
-        self._waiters.wake()
+        self.waiters.wake()
         return dropped
 
     async def truncate_fully_and_start_at(
@@ -537,7 +328,7 @@ class PartitionLog:
         offset: int,
         *,
         log_start_offset: int | None = None,
-        admit: Callable[[], None] = _always,
+        admit: Callable[[], None] = always,
     ) -> None:
         """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
         async with self._restructuring:
@@ -546,7 +337,7 @@ class PartitionLog:
                 await self._restart(
                     offset, offset if log_start_offset is None else log_start_offset
                 )
-        self._waiters.wake()
+        self.waiters.wake()
 
     async def restart_from_remote(
         self,
@@ -555,18 +346,13 @@ class PartitionLog:
         log_start_offset: int,
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
-        admit: Callable[[], None] = _always,
+        admit: Callable[[], None] = always,
     ) -> None:
-        """As `truncate_fully_and_start_at`, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
-
-        Raises:
-            CorruptIndexError: The snapshot is corrupt; nothing was changed.
-        """
         async with self._restructuring:
             admit()
             with self._guard:
                 await self._restart(offset, log_start_offset, epochs, producer_snapshot)
-        self._waiters.wake()
+        self.waiters.wake()
 
     async def confirm_records(self) -> None:
         """Marks the log as checked against, or restored from, remote storage. Idempotent."""
@@ -594,29 +380,13 @@ class PartitionLog:
         with self._guard:
             await save_leader_epochs(self._state)
 
-    def begin_epoch(self, epoch: int) -> None:
-        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or a flush makes that durable.
-
-        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from their headers.
-        """
-        if self.latest_epoch is None or self.latest_epoch < epoch:
-            self._state.leader_epochs.assign(epoch, self._state.log_end_offset)
-            self._state.epochs_saved = False
-
     async def save_leader_epochs(self) -> None:
         """Writes the leader epoch checkpoint if it is outdated."""
         if not self._state.epochs_saved:
             with self._guard:
                 await save_leader_epochs(self._state)
 
-    def remove_expired_producers(self, expiration_ms: int) -> int:
-        """Remove producers that have been inactive too long; return the count."""
-        return self._state.producers.remove_expired(
-            expiry_time_ms(self._resources.clock), expiration_ms
-        )
-
     async def roll_active(self) -> int:
-        """Closes the active segment unless it is empty; returns the active segment's base offset."""
         async with self._restructuring:
             with self._guard:
                 if self._state.segments.active.size_bytes:
@@ -624,11 +394,9 @@ class PartitionLog:
             return self.active_base_offset
 
     def preview_retention(self) -> RetentionPreview:
-        """What retention would delete permanently if expiration were not paused."""
         return preview_retention(self._state, expiry_time_ms(self._resources.clock))
 
     async def apply_local_retention(self) -> int:
-        """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
         segments = self._state.segments
         if len(segments) == 1 and not segments.size_bytes:
             return 0
@@ -636,7 +404,7 @@ class PartitionLog:
             with self._guard:
                 deleted = sum(map(self._apply_retention_rule, RetentionReason))
         if deleted:
-            self._waiters.wake()
+            self.waiters.wake()
         return deleted
 
     async def compact(self, settings: CleanerSettings) -> bool:
@@ -673,7 +441,7 @@ class PartitionLog:
         """Flushes, takes a producer snapshot and releases every descriptor. Nothing may be called afterwards."""
         state = self._state
         try:
-            if self._guard.online and not state.is_scratch:
+            if self._guard.online:
                 with self._guard:
                     state.producers.map_end_offset = state.log_end_offset
                     write_snapshot(state.directory, state.producers)
@@ -729,13 +497,8 @@ class PartitionLog:
         async with self._restructuring, self._state.flushing:
             self._release()
 
-    def _advance_log_start(self, offset: int) -> None:
-        state = self._state
-        state.log_start_offset = offset
-        state.first_local_offset = max(state.first_local_offset, offset)
-        state.producers.truncate_start(offset)
-        if state.leader_epochs.truncate_from_start(offset):
-            state.epochs_saved = False
+    def _epochs_changed(self) -> None:
+        self._state.epochs_saved = False
 
     def _apply_retention_rule(self, reason: RetentionReason) -> int:
         state = self._state
@@ -755,14 +518,14 @@ class PartitionLog:
         producer_snapshot: bytes | None = None,
     ) -> None:
         state = self._state
+        state.recent.appends.clear()
         await self._compactor.before_truncation(0)
         await restart_log(
             state, self._resources, offset, epochs=epochs, producer_snapshot=producer_snapshot
         )
         state.log_start_offset = log_start_offset
         state.first_local_offset = offset
-        if not state.is_scratch:
-            await on_disk(fsync_directory, state.directory)
+        await on_disk(fsync_directory, state.directory)
 
     def _release(self) -> None:
         for segment in self._state.segments:
@@ -773,4 +536,4 @@ class PartitionLog:
         if not self._replicated and state.high_watermark != state.log_end_offset:
             state.high_watermark = state.log_end_offset
             state.producers.on_high_watermark(state.high_watermark)
-        self._waiters.wake()
+        self.waiters.wake()

@@ -2,11 +2,8 @@
 
 from collections.abc import Sequence
 
-from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, collect_aborted
 
-from aquifer_broker.log.diskless.log import DisklessLog
-from aquifer_broker.log.diskless.segment import DisklessSegment
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import FetchIsolation, LogRead
@@ -32,13 +29,8 @@ async def read_log(
         OffsetOutOfRangeError: The offset is outside the local log.
         OSError: The disk failed.
     """
+    state.check_local(fetch_offset)
     offsets = state.offsets()
-    start, end = offsets.local_log_start_offset, offsets.log_end_offset
-    if not start <= fetch_offset <= end:
-        raise OffsetOutOfRangeError(
-            f"offset {fetch_offset} of {state.topic_id_partition} is outside the local log {start}..{end}",
-            metadata={"offset": str(fetch_offset), "start": str(start), "end": str(end)},
-        )
     aborted: Sequence[AbortedTransaction] | None = None
     if isolation is FetchIsolation.TXN_COMMITTED:
         aborted = ()
@@ -61,36 +53,6 @@ async def read_log(
         aborted = _aborted(state, segment, max(fetch_offset, first_offset), position, size)
     records = await segment.log_file.read(position, size) if size > 0 else b""
     return LogRead(records, offsets, aborted, end - position, bound > segment_end)
-
-
-async def read_materialised(
-    state: LogState,
-    diskless: DisklessLog,
-    located: tuple[DisklessSegment, range],
-    max_bytes: int,
-    *,
-    min_one_batch: bool,
-    isolation: FetchIsolation,
-) -> LogRead:
-    """As `read_log`, for the batches that `DisklessLog.locate` found."""
-    segment, batches = located
-    available_bytes = segment.size_of(batches)
-    in_older_segment = state.upper_bound(isolation) > state.end_of(segment.segment)
-    batches = segment.limited(batches, max_bytes)
-    if not min_one_batch and segment.size_of(batches) > max_bytes:
-        batches = batches[:0]
-    offsets = state.offsets()
-    aborted: Sequence[AbortedTransaction] | None = None
-    if isolation is FetchIsolation.TXN_COMMITTED:
-        start, end = segment.offsets[batches.start], segment.offsets[batches.stop]
-        aborted = _collect(state, start, start, end) if batches else ()
-    return LogRead(
-        records=await diskless.records(segment, batches) if batches else b"",
-        offsets=offsets,
-        aborted_transactions=aborted,
-        available_bytes=available_bytes,
-        in_older_segment=in_older_segment,
-    )
 
 
 def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
@@ -135,19 +97,20 @@ def _aborted(
     state: LogState, first: LogSegment, fetch_offset: int, position: int, size: int
 ) -> Sequence[AbortedTransaction]:
     upper_bound = first.read_upper_bound(position, size, state.end_of(first))
-    return _collect(state, first.base_offset, fetch_offset, upper_bound)
+    return aborted_transactions(state, first.base_offset, fetch_offset, upper_bound)
 
 
 def local_aborted_transactions(
     state: LogState, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
     """Aborted transactions of a range, from local segments only."""
-    return _collect(state, state.segments.first.base_offset, fetch_offset, upper_bound)
+    return aborted_transactions(state, state.segments.first.base_offset, fetch_offset, upper_bound)
 
 
-def _collect(
+def aborted_transactions(
     state: LogState, from_base_offset: int, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
+    """Those of a range, as the segments from an offset on list them."""
     found: list[AbortedTransaction] = []
     for segment in state.segments.from_offset(from_base_offset):
         chosen, complete = collect_aborted(

@@ -1,16 +1,17 @@
 """Shared dependencies of a log."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 
+from aquifer_broker.log.append.recent import RecentAppends
 from aquifer_broker.log.dirs.guard import StorageGuard
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 
 
-def _ignore(_: TopicIdPartition) -> None:
+def _ignore(_: object) -> None:
     return
 
 
@@ -22,6 +23,7 @@ class LogResources:
         guard: the log dir's guard.
         cleaner: removes files of deleted segments.
         on_rolled: called in the event loop on every roll; must not block.
+        on_grown: called with the size of every append; must not block.
         log_dir_id: directory id of the log dir.
     """
 
@@ -29,4 +31,6 @@ class LogResources:
     cleaner: FileCleaner
     clock: Clock
     on_rolled: Callable[[TopicIdPartition], None] = _ignore
+    on_grown: Callable[[int], None] = _ignore
+    recent: RecentAppends = field(default_factory=RecentAppends)
     log_dir_id: KafkaUuid = KafkaUuid.ZERO

@@ -1,10 +1,14 @@
 """Figures of a log for operators: where its records are, how it grew, and when it rolls."""
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple, Protocol
 
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.remote_log.local_log import ActiveSegment
 
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.log.state import LogState
 
 
@@ -24,8 +28,24 @@ class LogGrowth(NamedTuple):
     size_bytes: int
 
 
+class Usage(Protocol):
+    """Reads only memory. Sizes count batches as consumers receive them."""
+
+    def wal(self) -> WalUsage | None:
+        """None if the log needs no WAL file."""
+
+    def growth(self) -> LogGrowth | None:
+        """Since the first record or, for a segment that was loaded from disk, since that segment's newest."""
+
+    def records_per_batch(self) -> float:
+        """The average in the newest diskless segment, or else in the active one; 0 if unknown."""
+
+    def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
+        """None while it is empty."""
+
+
 class LogUsage:
-    """Reads only memory. Sizes count a placeholder as the batch that it refers to."""
+    """Implements `Usage` for a log on disk."""
 
     __slots__ = ("_state",)
 
@@ -33,21 +53,9 @@ class LogUsage:
         self._state = state
 
     def wal(self) -> WalUsage | None:
-        """None if the log needs no WAL file."""
-        state = self._state
-        if not state.segments.diskless:
-            return None
-        released = max(state.wal_released_offset, state.log_start_offset)
-        start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
-        for each in state.segments.diskless.values():
-            if batches := range(each.number_of(released), len(each.files)):
-                start_offset = min(start_offset, max(released, each.offsets[0]))
-                end_offset = each.end_offset
-                size_bytes += each.size_of(batches)
-        return WalUsage(start_offset, end_offset, size_bytes) if size_bytes else None
+        return wal_usage(self._state, self._state.segments.diskless.values())
 
     def growth(self) -> LogGrowth | None:
-        """Since the first record or, for a segment that was loaded from disk, since that segment's newest."""
         segments = self._state.segments
         first = segments.first
         if first.first_timestamp_ms is not None:
@@ -58,10 +66,7 @@ class LogUsage:
         return LogGrowth(first.max_timestamp_ms, self._state.end_of(first), size_bytes)
 
     def records_per_batch(self) -> float:
-        """The average in the newest diskless segment, or else in the active one; 0 if unknown.
-
-        The offset index has an entry for every batch only if they are larger than its interval.
-        """
+        """The offset index has an entry for every batch only if they are larger than its interval."""
         state = self._state
         active = state.segments.active
         summary = next(reversed(state.segments.diskless.values()), None)
@@ -73,20 +78,52 @@ class LogUsage:
         return (state.log_end_offset - active.base_offset) / batches
 
     def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
-        """None while it is empty. Besides appends, local retention and the age of a diskless segment roll it."""
         segments, config = self._state.segments, self._state.config
         active = segments.active
         if not active.size_bytes:
             return None
-        idle_ms = []
-        retention_ms = config.effective_local_retention_ms
-        if config.delete and retention_ms >= 0 and active.max_timestamp_ms >= 0:
-            idle_ms.append(active.max_timestamp_ms + retention_ms)
-        if diskless_segment_ms is not None and (summary := segments.diskless.get(active)):
-            idle_ms.append(summary.started_ms + min(diskless_segment_ms, config.segment_ms))
-        return ActiveSegment(
+        summary = segments.diskless.get(active)
+        return active_segment(
+            config,
             size_bytes=segments.logical_bytes_of(active),
-            max_bytes=config.segment_bytes,
-            roll_after_ms=min(active.roll_after_ms(config), LONG_MAX),
-            idle_roll_at_ms=min(*idle_ms, LONG_MAX) if idle_ms else None,
+            max_timestamp_ms=active.max_timestamp_ms,
+            roll_after_ms=active.roll_after_ms(config),
+            diskless_since_ms=None if summary is None else summary.started_ms,
+            diskless_segment_ms=diskless_segment_ms,
         )
+
+
+def wal_usage(state: BaseState, segments: Iterable[WalBatches]) -> WalUsage | None:
+    """See `Usage.wal`."""
+    released = max(state.wal_released_offset, state.log_start_offset)
+    start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
+    for each in segments:
+        if batches := range(each.number_of(released), len(each.files)):
+            start_offset = min(start_offset, max(released, each.offsets[0]))
+            end_offset = each.end_offset
+            size_bytes += each.size_of(batches)
+    return WalUsage(start_offset, end_offset, size_bytes) if size_bytes else None
+
+
+def active_segment(
+    config: LogConfig,
+    *,
+    size_bytes: int,
+    max_timestamp_ms: int,
+    roll_after_ms: int,
+    diskless_since_ms: int | None,
+    diskless_segment_ms: int | None,
+) -> ActiveSegment:
+    """Besides appends, local retention and the age of a diskless segment roll it."""
+    idle_ms = []
+    retention_ms = config.effective_local_retention_ms
+    if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:
+        idle_ms.append(max_timestamp_ms + retention_ms)
+    if diskless_segment_ms is not None and diskless_since_ms is not None:
+        idle_ms.append(diskless_since_ms + min(diskless_segment_ms, config.segment_ms))
+    return ActiveSegment(
+        size_bytes=size_bytes,
+        max_bytes=config.segment_bytes,
+        roll_after_ms=min(roll_after_ms, LONG_MAX),
+        idle_roll_at_ms=min(*idle_ms, LONG_MAX) if idle_ms else None,
+    )

@@ -88,6 +88,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._pending_api = b""
         self._pending_sent = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
+        self._gathered: list[bytes | bytearray | memoryview] = []
+        self._gathered_bytes = 0
         self._transport: asyncio.Transport
         self._client: Client
         self._requests = 0
@@ -327,7 +329,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
         while self._pending:
             reply = self._pending[0]
             try:
-                await self._send(reply if isinstance(reply, Reply) else await reply.complete())
+                ready = reply if isinstance(reply, Reply) else await reply.complete()
+                await (self._send(ready) if ready.sent else self._gather(ready))
             except Exception:
                 logger.exception("request_failed", client=self._client.host)
                 self._client.leave()
@@ -335,8 +338,26 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._pending_weight -= _weight(self._pending.popleft())
             self._pending_sent.set()
             self._touch()
+        self._flush()
+
+    async def _gather(self, reply: Reply) -> None:
+        """Responses that become ready together, as after a commit, share a system call."""
+        if not self._gathered:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._gathered += reply.buffers
+        self._gathered_bytes += sum(map(len, reply.buffers))
+        if self._gathered_bytes > _LARGE_REPLY_BYTES:
+            self._flush()
+        await self._drained.wait()
+
+    def _flush(self) -> None:
+        buffers, self._gathered, self._gathered_bytes = self._gathered, [], 0
+        if buffers and not (self._client.gone or self._transport.is_closing()):
+            self._transport.writelines(buffers)
 
     async def _send(self, reply: Reply) -> None:
+        if self._gathered:
+            self._flush()
         try:
             if sum(map(len, reply.buffers)) > _LARGE_REPLY_BYTES:
                 await self._send_in_slices(reply)

@@ -51,6 +51,7 @@ class Client:
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
         asked_versions: it has sent ApiVersions on this connection.
+        may_pause: a throttle time would delay nothing but diskless batches, and cause no warning.
         redirected: the partitions for which its last fetch without a leader epoch got another read replica.
         routes: how its producer was routed, by coordinated partition.
         principal: None until the client has authenticated.
@@ -72,6 +73,7 @@ class Client:
         "is_broker",
         "is_rejected",
         "listener",
+        "may_pause",
         "muted_until_s",
         "port",
         "principal",
@@ -93,6 +95,7 @@ class Client:
         self.failed_fetches = 0
         self.is_broker = False
         self.asked_versions = False
+        self.may_pause = True
         self.redirected: set[object] = set()
         self.routes: dict[tuple[bytes, int], Route] = {}
         self.hurried = False

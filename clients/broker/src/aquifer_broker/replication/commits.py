@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 
 class PendingCommits:
@@ -15,7 +15,7 @@ class PendingCommits:
 
     def __init__(self, timeout_s: float) -> None:
         self._deadline_s = asyncio.get_running_loop().time() + timeout_s
-        self._pending: dict[Callable[[ErrorCode], None], Partition] = {}
+        self._pending: dict[Callable[[ErrorCode], None], Replica] = {}
         self._done: asyncio.Future[None] | None = None
 
     def __len__(self) -> int:
@@ -23,7 +23,7 @@ class PendingCommits:
 
     def add(
         self,
-        partition: Partition,
+        partition: Replica,
         last_offset: int,
         leader_epoch: int,
         on_outcome: Callable[[ErrorCode], None],

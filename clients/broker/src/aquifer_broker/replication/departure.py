@@ -21,7 +21,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
@@ -115,17 +115,17 @@ class Departure:
                 await asyncio.wait_for(hurry.wait(), random.uniform(0, 2 * _PAUSE_S))
             self.intent = Intent.LEAVING
 
-    def _endangered(self, staying: Collection[int]) -> list[Partition]:
+    def _endangered(self, staying: Collection[int]) -> list[Replica]:
         """Leaves out partitions without a spare replica, for which no wait would help."""
         return [
             each
-            for each in self._partitions.hosted()
+            for each in self._partitions.replicas()
             if self._settings.node_id in each.info.isr
             and each.info.replication_factor > each.min_isr
             and sum(member in staying for member in each.info.isr) < each.min_isr
         ]
 
-    def _describe(self, endangered: list[Partition], staying: Collection[int]) -> dict[str, object]:
+    def _describe(self, endangered: list[Replica], staying: Collection[int]) -> dict[str, object]:
         awaited = {
             replica
             for each in endangered

@@ -15,6 +15,7 @@ from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.messages.fetch import (
@@ -24,9 +25,10 @@ from aquifer_broker.protocol.messages.fetch import (
     TopicResponse,
 )
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
+_LOG_END: Final = FetchIsolation.LOG_END
 _MAX_INT32: Final = 2**31 - 1
 _WATERMARK_LINGER_S: Final = 0.01
 """How long a new high watermark waits for records to travel with, which saves a round trip per append."""
@@ -49,7 +51,7 @@ def next_session_epoch(epoch: int) -> int:
 class _Entry:
     topic_id: UUID | None
     position: FetchPartition
-    partition: Partition
+    partition: Replica
     unsubscribe: Callable[[], None] = lambda: None
     sent_watermarks: tuple[int, int] | None = None
 
@@ -290,15 +292,11 @@ class FetchSessions:
                 return delay_s
             max_bytes = rate.limit(max_bytes)
         records: Buffer = b""
-        error = ErrorCode.none
+        error, offset = ErrorCode.none, position.fetch_offset
         try:
-            read = await partition.log.read(
-                position.fetch_offset,
-                max_bytes,
-                min_one_batch=not response.size_bytes,
-                isolation=FetchIsolation.LOG_END,
+            records = partition.log.read_now(offset, max_bytes, _LOG_END) or await _read_file(
+                partition.log, offset, max_bytes, min_one_batch=not response.size_bytes
             )
-            records = read.records
         except OffsetOutOfRangeError:
             error = _range_error(entry)
         except AquiferError:
@@ -315,6 +313,11 @@ class FetchSessions:
             if rate:
                 rate.record(len(records))
         return inf
+
+
+async def _read_file(log: Log, offset: int, max_bytes: int, *, min_one_batch: bool) -> Buffer:
+    read = await log.read(offset, max_bytes, min_one_batch=min_one_batch, isolation=_LOG_END)
+    return read.records
 
 
 def _is_served(session: _Session, entry: _Entry) -> bool:

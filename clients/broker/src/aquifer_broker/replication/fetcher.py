@@ -23,7 +23,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch, session_key
 from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
@@ -118,13 +118,13 @@ class ReplicaFetcher:
         """Partitions whose replication keeps failing."""
         return sum(bool(each.last_error) for each in tuple(self._followed.values()))
 
-    def add(self, partition: Partition) -> None:
+    def add(self, partition: Replica) -> None:
         """Starts following a partition in its current leader epoch."""
         key = _key(partition)
         followed = self._followed[key] = _Followed(key, FollowerLog(partition))
         self._resume(followed)
 
-    def remove(self, partition: Partition) -> None:
+    def remove(self, partition: Replica) -> None:
         """Stops following a partition at once. Idempotent."""
         if (followed := self._followed.pop(_key(partition), None)) is not None:
             followed.follower.close()
@@ -330,7 +330,7 @@ class ReplicaFetcher:
             self._interrupt_loop.wake()
 
 
-def _key(partition: Partition) -> SessionKey:
+def _key(partition: Replica) -> SessionKey:
     tip = partition.topic_id_partition
     return session_key(to_uuid(tip.topic_id), tip.partition)
 

@@ -8,13 +8,14 @@ from aquifer_core.formats.batches.record_batch import iter_batches
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.synced_epoch import read_log_end, save_synced_epoch
 from aquifer_broker.log.values import SYNCED_EPOCH_NAME, AppendOrigin
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.partition import Role
+from aquifer_broker.replication.replica import Replica
 
 _EARLIEST_LOCAL_TIMESTAMP = -4
 
@@ -24,7 +25,7 @@ class RemoteBootstrap(Protocol):
 
     async def __call__(
         self,
-        log: PartitionLog,
+        log: Log,
         *,
         offset: int,
         epoch: int,
@@ -40,7 +41,7 @@ class FollowerLog:
     Once that epoch is over, every change raises `StaleLeaderEpochError` and leaves the log as it is.
     """
 
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: Replica) -> None:
         self.partition = partition
         self.log = partition.log
         self.leader_epoch = partition.leader_epoch

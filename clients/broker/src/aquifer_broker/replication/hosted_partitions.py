@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import structlog
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -22,10 +22,13 @@ from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
+from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
+_P = TypeVar("_P", bound=Partition)
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
 _CONCURRENT_LOGS: Final = 16
@@ -123,31 +126,41 @@ class HostedPartitions:
         """Calls the listener when a recovering leader knows where its log resumes; it must not block."""
         self._checked_listeners.append(listener)
 
-    def hosted(self) -> Iterable[Partition]:
+    def hosted(self) -> Collection[Partition]:
         """All partitions with a replica or a copy on this broker."""
         return tuple(self._hosted.values())
+
+    def replicas(self) -> list[Replica]:
+        """Those with a log on disk."""
+        return [each for each in self._hosted.values() if isinstance(each, Replica)]
 
     def get(self, topic: str, partition: int) -> Partition | None:
         """A partition with a replica or a copy here."""
         return self._hosted.get((topic, partition))
 
-    def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Partition | ErrorCode:
-        """The partition if this broker leads it (in the epoch the client expects, -1: any),
+    def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Replica | ErrorCode:
+        """The replica if this broker leads it (in the epoch the client expects, -1: any),
         otherwise an error code.
         """
         hosted = self._hosted.get((topic, partition))
-        if hosted is None or not hosted.is_leader:
+        if not isinstance(hosted, Replica) or not hosted.is_leader:
             return self._why_not(topic, partition)
         return _in_epoch(hosted, expected_epoch)
 
     def leader_by_id(
         self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
-    ) -> Partition | ErrorCode:
+    ) -> Replica | ErrorCode:
         """As `leader`, by topic id."""
         topic = self._view.topic_by_id(topic_id)
         if topic is None:
             return ErrorCode.unknown_topic_id
         return self.leader(topic.name, partition, expected_epoch)
+
+    def leader_or_home(self, topic_id: KafkaUuid, partition: int) -> Partition | ErrorCode:
+        """As `leader_by_id`, but the home of a coordinated partition will do as well."""
+        topic = self._view.topic_by_id(topic_id)
+        hosted = topic and self._hosted.get((topic.name, partition))
+        return hosted if hosted and hosted.is_leader else self.leader_by_id(topic_id, partition)
 
     def serving(
         self, topic: str, partition: int, expected_epoch: int = -1
@@ -272,7 +285,7 @@ class HostedPartitions:
             self._is_recovering(each.info)
             and each.log.checked_epoch == each.leader_epoch
             and each.log.is_online
-            for each in self._hosted.values()
+            for each in self.replicas()
         )
 
     def _is_recovering(self, info: PartitionInfo) -> bool:
@@ -314,27 +327,17 @@ class HostedPartitions:
         self.loop.wake()
 
     def _start_if_ready(self, hosted: Partition) -> None:
-        log, info = hosted.log, hosted.info
-        if log.config.is_coordinated:
-            self._start_copy(hosted)
+        info = hosted.info
+        if isinstance(hosted, CoordinatedPartition):
+            hosted.start(may_lead=self._may_act(info))
         elif not self._may_act(info):
             hosted.stop()
-        elif not (
-            self._is_recovering(info) or self._must_await_remote(log, info) or log.is_restructuring
+        elif isinstance(hosted, Replica) and not (
+            self._is_recovering(info)
+            or self._must_await_remote(hosted.log, info)
+            or hosted.log.is_restructuring
         ):
             hosted.start()
-
-    def _start_copy(self, hosted: Partition) -> None:
-        """The home leads once the journal has its epoch, which later batches then carry."""
-        diskless, info = hosted.log.diskless, hosted.info
-        has_joined = diskless.joined_epoch == info.leader_epoch
-        if has_joined and hosted.is_assigned_leader and self._may_act(info):
-            hosted.start()
-            return
-        if hosted.is_leader:
-            hosted.stop()
-        if diskless.is_ready:
-            hosted.start_reading()
 
     def _may_act(self, info: PartitionInfo) -> bool:
         """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
@@ -434,15 +437,11 @@ class HostedPartitions:
         """As `_host`, for a coordinated partition. It stays until `discard_copy`, wherever its home moves."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if (hosted := self._hosted.get(key)) is None:
-            try:
-                log = await self._logs.create_scratch_log(topic_id_partition, config)
-            except LogStorageError:
-                self._demanded.discard(topic_id_partition)
-                raise
+            log = await self._logs.create_tail(topic_id_partition, config)
             if (current := self._current(topic_id_partition)) is None:
                 return False
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
-            hosted = self._hosted[key] = Partition(log, current, self._context)
+            hosted = self._hosted[key] = CoordinatedPartition(log, current, self._context)
             hosted.was_read = topic_id_partition in self._demanded
             self._demanded.discard(topic_id_partition)
         self._start_if_ready(hosted)
@@ -455,8 +454,8 @@ class HostedPartitions:
     ) -> bool:
         """Returns whether the partition now leads or follows."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        if key in self._hosted:
-            log = self._hosted[key].log
+        if isinstance(hosted := self._hosted.get(key), Replica):
+            log = hosted.log
         else:
             is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
             log = await self._logs.open_log(
@@ -483,7 +482,7 @@ class HostedPartitions:
             return False
         self.awaited.discard(topic_id_partition)
         if hosted is None:
-            hosted = self._hosted[key] = Partition(log, info, self._context)
+            hosted = self._hosted[key] = Replica(log, info, self._context)
         if self._is_recovering(info):
             log.checked_epoch = info.leader_epoch
             for on_checked in self._checked_listeners:
@@ -512,12 +511,11 @@ class HostedPartitions:
         topic, partition = topic_id_partition.topic, topic_id_partition.partition
         was_hosted = self._forget(topic_id_partition)
         try:
-            log = self._logs.get(topic, partition)
+            has_log = self._logs.has(topic_id_partition)
         except LogStorageError:
             # If the log dir comes back, the log in it is a stray. Remote data must not wait for that.
             self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
             return
-        has_log = log is not None and log.topic_id_partition == topic_id_partition
         if not (has_log or was_hosted):
             return
         await self._logs.delete_log(topic, partition)
@@ -542,7 +540,7 @@ class HostedPartitions:
         return True
 
 
-def _in_epoch(hosted: Partition, expected_epoch: int) -> Partition | ErrorCode:
+def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:
     if expected_epoch in (-1, hosted.leader_epoch):
         return hosted
     if expected_epoch < hosted.leader_epoch:

@@ -16,6 +16,7 @@ from aquifer_broker.replication.fetcher import FetcherContext, ReplicaFetcher
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
@@ -65,7 +66,7 @@ class ReplicaManager:
 
     async def __aenter__(self) -> Self:
         self._partitions.on_role_changed(self._assign)
-        for partition in self._partitions.hosted():
+        for partition in self._partitions.replicas():
             self._assign(partition)
         self._running.enter_context(metrics.observing(self))
         await self._running.enter_async_context(self._fetching)
@@ -91,7 +92,7 @@ class ReplicaManager:
         return max(
             (
                 partition.log.log_end_offset - follower.log_end_offset
-                for partition in self._partitions.hosted()
+                for partition in self._partitions.replicas()
                 for follower in partition.followers.values()
                 if follower.log_end_offset >= 0
             ),
@@ -100,7 +101,7 @@ class ReplicaManager:
 
     def under_min_isr_partitions(self) -> int:
         """Partitions led here that cannot commit records."""
-        return sum(each.is_leader and each.is_under_min_isr for each in self._partitions.hosted())
+        return sum(each.is_leader and each.is_under_min_isr for each in self._partitions.replicas())
 
     def failed_partitions(self) -> int:
         """Followed partitions whose replication keeps failing."""
@@ -109,10 +110,12 @@ class ReplicaManager:
     async def _check(self) -> None:
         while self._unstarted:
             await self._fetching.enter_async_context(self._unstarted.pop())
-        for partition in self._partitions.hosted():
+        for partition in self._partitions.replicas():
             partition.check_followers()
 
     def _assign(self, partition: Partition) -> None:
+        if not isinstance(partition, Replica):
+            return
         if (previous := self._assigned.pop(partition, None)) is not None:
             previous.remove(partition)
         if partition.role is Role.FOLLOWER:

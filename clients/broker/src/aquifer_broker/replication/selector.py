@@ -1,10 +1,10 @@
 """Chooses the replica that a consumer should read from (KIP-392, Kafka's RackAwareReplicaSelector)."""
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 
-def follower_in_rack(partition: Partition, view: ClusterView, rack: str, offset: int) -> int | None:
+def follower_in_rack(partition: Replica, view: ClusterView, rack: str, offset: int) -> int | None:
     """The most caught-up in-sync follower in a rack that has an offset; None if the leader should serve it."""
 
     def is_in_rack(broker_id: int) -> bool:

@@ -8,7 +8,7 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 
 class TransferRate:
@@ -56,7 +56,7 @@ class ReplicationThrottle:
         self._listed.set(listed)
         self._reassigned.set(reassigned)
 
-    def rate_of(self, partition: Partition, follower_id: int) -> TransferRate | None:
+    def rate_of(self, partition: Replica, follower_id: int) -> TransferRate | None:
         """The limit that applies to a follower; None if there is none."""
         info = partition.info
         if follower_id in info.isr:
@@ -67,7 +67,7 @@ class ReplicationThrottle:
             return self._reassigned
         return None
 
-    def _is_listed(self, partition: Partition) -> bool:
+    def _is_listed(self, partition: Replica) -> bool:
         """Whether the topic lists this broker's replica as throttled."""
         topic = self._view.topic_by_id(partition.topic_id_partition.topic_id)
         listed = topic.configs.get(self._replicas_key, "").strip() if topic is not None else ""

@@ -142,7 +142,7 @@ class ShareManager:
 
     def not_led(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, GroupError]:
         """The errors of the partitions that this broker does not lead, found without starting a load."""
-        found = ((key, self._hosted.leader_by_id(*key)) for key in keys)
+        found = ((key, self._hosted.leader_or_home(*key)) for key in keys)
         return {
             key: GroupError(code, _NOT_LED) for key, code in found if isinstance(code, ErrorCode)
         }
@@ -228,7 +228,7 @@ class ShareManager:
         return share
 
     def _leader(self, key: PartitionKey) -> Partition:
-        hosted = self._hosted.leader_by_id(*key)
+        hosted = self._hosted.leader_or_home(*key)
         if isinstance(hosted, ErrorCode):
             raise GroupError(hosted, _NOT_LED)
         return hosted

@@ -70,9 +70,8 @@ class SharePartition:
                     self._leader_epoch,
                     self._token,
                 )
-                if log.diskless.journal is not None:
-                    # The previous home may have delivered records that this copy has yet to get.
-                    await log.diskless.journal.catch_up()
+                # The previous home may have delivered records that a tail has yet to get.
+                await log.catch_up()
                 start = state.start_offset
                 if start < 0:
                     start = await initial_offset(self._group_id, self.hosted)

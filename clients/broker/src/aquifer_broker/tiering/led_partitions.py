@@ -15,8 +15,8 @@ from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert.health import finding_to_pb
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.log.diskless.log import DisklessLog
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
+from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.hanging import HangingTransactions
@@ -65,7 +65,7 @@ class LedPartitions:
             await asyncio.sleep(0)
         yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
 
-    def diskless_log(self, where: TopicIdPartition) -> DisklessLog:
+    def diskless_log(self, where: TopicIdPartition) -> WalRecords:
         """Raises `NotLeaderError` unless the partition is led and loaded."""
         if (led := self._led(where)) is None:
             raise NotLeaderError(f"broker {self._node_id} does not lead {where} now")
@@ -130,7 +130,7 @@ class LedPartitions:
                 )
 
 
-def _offsets(log: PartitionLog) -> pb.LedOffsets:
+def _offsets(log: Log) -> pb.LedOffsets:
     """Released placeholders may have lost their WAL files, although they are still local."""
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)
     has_lineage = untiered > log.log_start_offset and not log.config.is_coordinated

@@ -12,7 +12,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.errors import OutOfOrderSequenceError
 from aquifer_broker.log.values import AppendInfo
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinator import MAX_ID_BYTES
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
@@ -41,7 +41,7 @@ class VerifyingAppender:
         self._coordinators = coordinators
         self._markers = markers
         self._log = log
-        # Partition, leader epoch and first offset of transactions that began under another leader and proved to be current.
+        # Replica, leader epoch and first offset of transactions that began under another leader and proved to be current.
         self._adopted: LRUCache[tuple[TopicIdPartition, int, int], bool] = LRUCache(_NEW_PRODUCERS)
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
@@ -75,7 +75,7 @@ class VerifyingAppender:
 
     async def append(
         self,
-        partition: Partition,
+        partition: Replica,
         batch: RecordBatch,
         *,
         transactional_id: str | None,
@@ -87,7 +87,7 @@ class VerifyingAppender:
 
         Raises:
             TransactionError: The verification failed, or an earlier transaction of the producer hangs in the partition.
-            AquiferError: See `Partition.append`.
+            AquiferError: See `Replica.append`.
         """
         append = partial(
             partition.append, batch, leader_epoch=leader_epoch, require_min_isr=require_min_isr
@@ -121,7 +121,7 @@ class VerifyingAppender:
             self._first_sequences.pop((tip, producer), None)
             return info
 
-    def _is_verified(self, partition: Partition, producer: ProducerIdentity) -> bool:
+    def _is_verified(self, partition: Replica, producer: ProducerIdentity) -> bool:
         """Whether the producer's transaction is open in the log. A marker can only get lost when the leader epoch changes."""
         entry = partition.log.producer(producer.producer_id)
         if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
@@ -133,7 +133,7 @@ class VerifyingAppender:
         )
 
     async def _settle_open(
-        self, partition: Partition, key: str, producer: ProducerIdentity, produce_version: int
+        self, partition: Replica, key: str, producer: ProducerIdentity, produce_version: int
     ) -> None:
         """Keeps a verified batch from joining an earlier transaction whose marker is lost."""
         log, tip, leader_epoch = partition.log, partition.topic_id_partition, partition.leader_epoch
@@ -160,7 +160,7 @@ class VerifyingAppender:
             )
         self._adopted[tip, leader_epoch, start.offset] = True
 
-    def _check(self, partition: Partition, batch: RecordBatch, ended: asyncio.Event) -> None:
+    def _check(self, partition: Replica, batch: RecordBatch, ended: asyncio.Event) -> None:
         if ended.is_set():
             raise _MarkerIntervenedError
         if partition.log.producer(batch.producer_id) is None:

@@ -4,7 +4,7 @@ from enum import Enum, auto
 
 from aquifer_core.cluster_metadata.transactions import Decision
 
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.transactions.last_ended import Ended, Position
 
 
@@ -17,7 +17,7 @@ class Fate(Enum):
     UNKNOWN = auto()
 
 
-def open_position(log: PartitionLog, producer_id: int) -> Position | None:
+def open_position(log: Log, producer_id: int) -> Position | None:
     """The first batch of the producer's open transaction, if there is one."""
     entry = log.producer(producer_id)
     if entry is None or entry.txn_first_offset is None:
@@ -31,7 +31,7 @@ def open_position(log: PartitionLog, producer_id: int) -> Position | None:
 
 
 def fate_of(
-    log: PartitionLog, producer_id: int, *, current_epoch: int = -1, last: Ended | None = None
+    log: Log, producer_id: int, *, current_epoch: int = -1, last: Ended | None = None
 ) -> Fate:
     """Compares the producer's open transaction with what the coordinator knows. CURRENT if none is open.
 
@@ -52,7 +52,7 @@ def fate_of(
     return Fate.CURRENT
 
 
-def decided_by(decision: Decision, log: PartitionLog, last: Ended | None) -> Ended | None:
+def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None:
     """The producer's open transaction with its outcome if a recovered decision is about it, otherwise `last`."""
     producer_id = decision.producer_id
     entry, start = log.producer(producer_id), open_position(log, producer_id)
@@ -65,7 +65,7 @@ def decided_by(decision: Decision, log: PartitionLog, last: Ended | None) -> End
     )
 
 
-def abort_command(log: PartitionLog, start_offset: int) -> str:
+def abort_command(log: Log, start_offset: int) -> str:
     """The command that ends a hanging transaction."""
     partition = log.topic_id_partition
     return (

@@ -36,6 +36,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
@@ -163,11 +164,11 @@ class MarkerWriter:
         A copy of a coordinated partition cannot tell a lost marker from one that it has yet to receive.
 
         Raises:
-            AquiferError: See `Partition.append`.
+            AquiferError: See `Replica.append`.
         """
         log = partition.log
         entry, fate = log.producer(producer_id), fate_of(log, producer_id, last=last)
-        if entry is None or fate not in _DECIDED or log.config.is_coordinated:
+        if entry is None or fate not in _DECIDED or not isinstance(partition, Replica):
             return False
         start, commit = open_position(log, producer_id), fate is Fate.COMMITTED
 
@@ -198,7 +199,7 @@ class MarkerWriter:
 
     async def _append(
         self,
-        partition: Partition,
+        partition: Replica,
         leader_epoch: int,
         batch: RecordBatch,
         request: MarkerRequest,

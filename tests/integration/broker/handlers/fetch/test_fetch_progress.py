@@ -160,15 +160,15 @@ async def test_cached_records_are_returned_when_the_download_of_the_rest_stalls(
     topic = await cluster.create(1, diskless_enable="true")
     await fill(topic, 1)
     assert await answered(fetch(topic, 0, 1)) == [0]
-    source, resumed = cluster.log(1).diskless.source, asyncio.Event()
+    shared, resumed = cluster.log(1).diskless.source._shared, asyncio.Event()
 
-    async def stalled(*arguments, download=source._download):
+    async def stalled(*arguments, read=shared.downloads._read):
         await resumed.wait()
-        return await download(*arguments)
+        return await read(*arguments)
 
-    monkeypatch.setattr(source, "_download", stalled)
+    monkeypatch.setattr(shared.downloads, "_read", stalled)
     # As if another broker had uploaded them.
-    monkeypatch.setattr(source._shared.reader, "remembered", lambda _file: None)
+    monkeypatch.setattr(shared.cache, "put", lambda *_: None)
     await fill(topic, 2)
     assert await answered(fetch(topic, 0, 3 * SIZE)) == [0]
     resumed.set()

@@ -54,7 +54,13 @@ def reads(monkeypatch):
         partitions.append(target.partition)
         return await read(self, target)
 
+    def resumed(self, read, offset, resume=FetchPass.resume):
+        is_read = resume(self, read, offset)
+        partitions.extend([read.target.partition] * is_read)
+        return is_read
+
     monkeypatch.setattr(FetchPass, "read", counted)
+    monkeypatch.setattr(FetchPass, "resume", resumed)
     return partitions
 
 

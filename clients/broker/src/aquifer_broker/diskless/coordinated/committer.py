@@ -1,7 +1,7 @@
 """The uploader's side of a commit through the batch coordinator."""
 
 import asyncio
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,7 +12,8 @@ import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
+from aquifer_core.formats.batches.record_batch import BatchHeader
 from aquifer_core.journal.commits import Code, Commit, Result
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.placeholder import Coordinates
@@ -28,6 +29,7 @@ from aquifer_broker.protocol.traffic_metrics import produced
 
 logger = structlog.get_logger(__name__)
 
+_OK: Final = ErrorCode.none
 _GAP_WAIT_S: Final = 1.0
 _RESEND_S: Final = 0.05
 _PROBE_S: Final = 0.2
@@ -64,7 +66,7 @@ class _Pending:
 
     topic: str
     stored: Coordinates
-    batch: RecordBatch
+    header: BatchHeader
     commit: Commit
     options: ProduceOptions
     on_result: Callable[[CommitResult], None]
@@ -79,7 +81,15 @@ class _Pending:
 
     @property
     def producer(self) -> tuple[LogKey, int, int]:
-        return self.commit.key, self.batch.producer_id, self.batch.producer_epoch
+        return self.commit.key, self.producer_id, self.header[10]
+
+    @property
+    def producer_id(self) -> int:
+        return self.header[9]
+
+    @property
+    def sequence(self) -> int:
+        return self.header[11]
 
     def stop_timer(self) -> None:
         if self.timer is not None:
@@ -118,24 +128,24 @@ class CoordinatorCommitter:
         return self._failing_since_s < inf
 
     def refusal(self) -> CommitResult | None:
-        if self._loop.time() - self._failing_since_s < _PATIENCE_S:
+        if self._failing_since_s == inf or self._loop.time() < self._failing_since_s + _PATIENCE_S:
             return None
         return CommitResult(ErrorCode.kafka_storage_error, self._failure)
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         span = trace.get_current_span()
-        for partition, placeholder, stored, predecessor, options, on_result in batches:
+        for partition, header, placeholder, stored, predecessor, options, on_result in batches:
             commit = Commit(
                 log_key(partition.topic_id, partition.partition),
-                bytes(placeholder.data),
+                placeholder,
                 predecessor is not None,
                 predecessor.encode() if predecessor else b"",
                 partition.topic in options.log_append_time_topics,
             )
             pending = self._pending[stored] = _Pending(
-                partition.topic, stored, placeholder, commit, options, on_result, span
+                partition.topic, stored, header, commit, options, on_result, span
             )
-            if placeholder.is_transactional:
+            if header[5] & TRANSACTIONAL_MASK:
                 self._prepare_transactional(pending, options.additions.get(partition))
             if self._failing_since_s < inf:
                 self._start_timer(pending)
@@ -152,7 +162,7 @@ class CoordinatorCommitter:
         self, pending: _Pending, added: asyncio.Future[CommitResult | None] | None
     ) -> None:
         pending.transactional_id, pending.added = pending.options.transactional_id, added
-        sequence = pending.batch.base_sequence
+        sequence = pending.sequence
         # Where partitions are added implicitly, each transaction has its own epoch.
         first = self._unverified.get(pending.producer, sequence) if added is None else 0
         if sequence > first and not pending.commit.has_predecessor:
@@ -195,7 +205,7 @@ class CoordinatorCommitter:
                 continue
             # A client that claims another's producer id must not share its verification.
             key = each.transactional_id
-            if key is None or ids.setdefault(each.batch.producer_id, key) == key:
+            if key is None or ids.setdefault(each.producer_id, key) == key:
                 due.append(each)
             if len(due) == COORDINATOR_REQUEST.most or len(ids) == _MAX_TRANSACTIONAL_IDS:
                 break
@@ -211,7 +221,7 @@ class CoordinatorCommitter:
     async def _send(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
         now_s, commits = self._loop.time(), []
         for each in due:
-            if not each.is_in_doubt:
+            if each.timer is not None and not each.is_in_doubt:
                 each.stop_timer()
             is_last_try = each.last_try_s <= now_s
             commits.append(each.commit._replace(is_last_try=True) if is_last_try else each.commit)
@@ -221,18 +231,29 @@ class CoordinatorCommitter:
             self._note_failure(due, now_s, error)
             return
         self._failing_since_s = inf
-        produced_bytes: Counter[str] = Counter()
+        produced_bytes: defaultdict[str, int] = defaultdict(int)
+        has_unverified = bool(self._unverified)
         for each, result in zip(due, results, strict=True):
-            if result.error_code == Code.NONE:
+            code, base_offset, time_ms, log_start_offset = result
+            if not code:
                 produced_bytes[each.topic] += each.stored.size_bytes
-            if result.error_code == Code.EARLY:
+                self._on_committed(each.commit.key, base_offset + each.header[6] + 1)
+                if has_unverified:
+                    self._unverified.pop(each.producer, None)
+                self._complete(
+                    each, CommitResult(_OK, None, base_offset, time_ms, log_start_offset)
+                )
+            elif code == Code.EARLY:
                 each.stop_timer()
                 each.is_in_doubt = False
                 each.due_s = self._loop.time() + _RESEND_S
                 each.last_try_s = min(each.last_try_s, self._loop.time() + _GAP_WAIT_S)
             else:
-                self._note_result(each, result)
-                self._complete(each, _response(each, result))
+                if code == Code.TRANSACTION_ABORTABLE:
+                    lowest = self._unverified.get(each.producer, each.sequence)
+                    self._unverified[each.producer] = min(lowest, each.sequence)
+                    has_unverified = True
+                self._complete(each, _refusal(each, result))
         for topic, size_bytes in produced_bytes.items():
             produced(topic, size_bytes)
 
@@ -259,26 +280,13 @@ class CoordinatorCommitter:
         code = ErrorCode.request_timed_out if pending.is_in_doubt else ErrorCode.kafka_storage_error
         self._complete(pending, CommitResult(code, self._failure))
 
-    def _note_result(self, pending: _Pending, result: Result) -> None:
-        if result.error_code == Code.NONE:
-            end_offset = result.base_offset + pending.batch.last_offset_delta + 1
-            self._on_committed(pending.commit.key, end_offset)
-            if self._unverified:
-                self._unverified.pop(pending.producer, None)
-        elif result.error_code == Code.TRANSACTION_ABORTABLE:
-            sequence = pending.batch.base_sequence
-            lowest = self._unverified.get(pending.producer, sequence)
-            self._unverified[pending.producer] = min(lowest, sequence)
-
     def _complete(self, pending: _Pending, result: CommitResult) -> None:
         if self._pending.pop(pending.stored, None) is not None:
             pending.stop_timer()
             pending.on_result(result)
 
 
-def _response(pending: _Pending, result: Result) -> CommitResult:
-    if result.error_code == Code.NONE:
-        return CommitResult(ErrorCode.none, None, *result[1:])
+def _refusal(pending: _Pending, result: Result) -> CommitResult:
     code = ErrorCode(result.error_code)
     if code is ErrorCode.kafka_storage_error and pending.is_strict:
         code = ErrorCode.out_of_order_sequence_number

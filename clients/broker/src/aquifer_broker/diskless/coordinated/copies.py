@@ -18,9 +18,13 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.diskless.coordinated.copy import Copy, DivergedError
 from aquifer_broker.diskless.coordinated.end_offsets import EndOffsets
+from aquifer_broker.diskless.coordinated.rereading import EntryReader
 from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
+from aquifer_broker.diskless.reads.downloads import WalDownloads
+from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.waiters import LogWaiters
+from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
@@ -32,6 +36,7 @@ _ACKNOWLEDGED_S: Final = 1.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
 _RESTARTS: Final = 32
+_STEP_BYTES: Final = 256 << 10
 
 
 class Copies:
@@ -43,7 +48,10 @@ class Copies:
         partitions: HostedPartitions,
         bootstrap: RemoteBootstrap,
         tasks: BackgroundTasks,
+        downloads: WalDownloads,
     ) -> None:
+        self.reader = EntryReader(client)
+        self._downloads = downloads
         self._client = client
         self._partitions = partitions
         self._bootstrap = bootstrap
@@ -53,6 +61,7 @@ class Copies:
         self._behind: set[Copy] = set()
         self._restarts = asyncio.Semaphore(_RESTARTS)
         self._progress = LogWaiters()
+        self._sweeps = Sweeps()
         self._session = FollowSession(client, self._position_of, self._doubt_all)
         self._ends = EndOffsets(client)
         self._follower = SupervisedLoop(
@@ -91,18 +100,17 @@ class Copies:
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
         """Call before a producer is told of its batch, whose entry may reach the copy later."""
-        if (copy := self._copies.get(key)) is not None:
-            diskless = copy.log.diskless
-            was_behind = diskless.journal_if_behind
-            diskless.acknowledged_end = max(diskless.acknowledged_end, end_offset)
-            self._behind.add(copy)
-            if not was_behind and diskless.journal_if_behind:
+        copy = self._copies.get(key)
+        if copy is not None and end_offset > (log := copy.log).acknowledged_end:
+            log.acknowledged_end = end_offset
+            if end_offset > log.log_end_offset:
+                self._behind.add(copy)
                 # Fetch sessions must no longer take the partition for idle.
-                copy.partition.refresh()
+                log.waiters.wake()
 
     async def await_acknowledged(self) -> None:
-        """See `JournalLink`."""
-        ends = {each: each.log.diskless.acknowledged_end for each in self._behind - self._paused}
+        """See `Journal`."""
+        ends = {each: each.log.acknowledged_end for each in self._behind - self._paused}
         try:
             async with asyncio.timeout(_ACKNOWLEDGED_S):
                 await self._progress.wait_until(
@@ -114,23 +122,23 @@ class Copies:
         except TimeoutError:
             # Updates have stopped, and later fetches get what the copies have.
             for each in ends:
-                each.log.diskless.acknowledged_end = 0
+                each.log.acknowledged_end = 0
             self._behind -= ends.keys()
 
     async def await_mirror(self, copy: Copy) -> None:
-        """See `JournalLink`."""
+        """See `Journal`."""
         end_offset = copy.log.log_end_offset
         await self.catch_up_one(copy)
         if (await self._client.sync([copy.key], mirrored=True))[0] < end_offset:
             raise _unavailable(copy, "has not mirrored")
 
     async def catch_up_one(self, copy: Copy) -> None:
-        """See `JournalLink`."""
+        """See `Journal`."""
         if await self.catch_up([copy.log.topic_id_partition]) or copy.is_closed:
             raise _unavailable(copy, "has not sent")
 
     async def raise_start(self, copy: Copy, offset: int) -> None:
-        """See `JournalLink`."""
+        """See `Journal`."""
         if offset <= copy.log.log_start_offset:
             return
         copy.wanted_start = max(copy.wanted_start, offset)
@@ -148,14 +156,14 @@ class Copies:
         return copy is not None and copy.has_reached(end_offset, request)
 
     def _add(self, partition: Partition) -> None:
-        if not partition.log.config.is_coordinated:
+        if not isinstance(partition, CoordinatedPartition):
             return
         key = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
         copy = self._copies.get(key)
         if copy is None or copy.partition is not partition:
             self._remove(partition.topic_id_partition, False)
-            copy = self._copies[key] = Copy(partition)
-            partition.log.diskless.journal = _Link(self, copy)
+            copy = self._copies[key] = Copy(partition, self._downloads)
+            partition.log.journal = _Link(self, copy)
         if copy.known is None or copy.proposal() is not None:
             self._tell(key)
 
@@ -185,7 +193,9 @@ class Copies:
         return self._copies
 
     async def _tend(self) -> None:
-        """Drops idle copies, moves those in a failed log dir, and repeats what the coordinator has not taken."""
+        """Drops idle copies, and repeats what the coordinator has not taken."""
+        if not self._sweeps.is_due(len(self._copies)):
+            return
         now_s = asyncio.get_running_loop().time()
         for copy in tuple(self._copies.values()):
             partition = copy.partition
@@ -193,32 +203,40 @@ class Copies:
                 partition.was_read, copy.read_s = False, now_s
             if now_s - copy.read_s >= _IDLE_S and not partition.is_assigned:
                 self._discard(copy, reopen=False)
-            elif not copy.log.is_online:
-                self._discard(copy, reopen=True)
             elif copy.known is None or copy.proposal() is not None:
                 self._tell(copy.key)
 
     async def _follow(self) -> None:
         if not (self._copies or self._session.has_news):
             return
-        for update in await self._session.updates():
-            self._session.tell(update.key)
-            copy = self._copies.get(update.key)
-            if copy is not None and copy not in self._paused:
-                await self._apply(copy, update)
-        self._behind = {each for each in self._behind if each.log.diskless.journal_if_behind}
+        await self._apply_all(await self._session.updates())
+        self._behind = {
+            each for each in self._behind if each.log.acknowledged_end > each.log.log_end_offset
+        }
         self._progress.wake()
         self._follower.wake()
 
-    async def _apply(self, copy: Copy, update: Update) -> None:
+    async def _apply_all(self, updates: Iterable[Update]) -> None:
+        """Takes one step of the event loop for a round, so that each fetch is woken once."""
+        size_bytes = 0
+        for update in updates:
+            self._session.tell(update.key)
+            copy = self._copies.get(update.key)
+            if copy is not None and copy not in self._paused:
+                self._apply(copy, update)
+            if (size_bytes := size_bytes + len(update.entries)) > _STEP_BYTES:
+                size_bytes = 0
+                await asyncio.sleep(0)
+
+    def _apply(self, copy: Copy, update: Update) -> None:
         if copy.log.log_end_offset < update.bounds.released_offset:
-            if copy.is_ready:
+            if copy.partition.is_ready:
                 self._discard(copy, reopen=True)
             else:
                 self._pause(copy, update.bounds)
             return
         try:
-            if await copy.apply(update):
+            if copy.apply(update):
                 self._partitions.reconsider(copy.partition)
         except DivergedError as error:
             partition = str(copy.log.topic_id_partition)
@@ -258,7 +276,7 @@ class Copies:
 
 @dataclass(frozen=True, slots=True)
 class _Link:
-    """Implements `JournalLink`."""
+    """Implements `Journal`."""
 
     copies: Copies
     copy: Copy
@@ -274,6 +292,9 @@ class _Link:
 
     async def raise_start(self, offset: int) -> None:
         await self.copies.raise_start(self.copy, offset)
+
+    async def entries(self, offsets: range) -> bytes:
+        return await self.copies.reader.entries(self.copy.key, offsets)
 
 
 def _unavailable(copy: Copy, what: str) -> UnavailableError:

@@ -1,26 +1,17 @@
-"""A broker's copy of one coordinated partition: a scratch log of placeholders and markers.
+"""Keeps the tail of one coordinated partition in step with the journal. It never runs ahead of that."""
 
-It never runs ahead of the journal: its records and its log start come only from the coordinator's updates.
-"""
-
-from collections.abc import Iterable, Iterator, Sequence
+from itertools import dropwhile
 from math import inf
 from typing import Final
 
 from aquifer_core.errors import CorruptDataError, NotLeaderError
-from aquifer_core.formats.batches.filler import filler
-from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.entries import Bounds, batch_of, split_entries
+from aquifer_core.journal.entries import Bounds, batch_of, offset_of, split_entries
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import log_key
-from aquifer_core.journal.placeholder import logical_size
 
-from aquifer_broker.log.values import AppendOrigin
+from aquifer_broker.diskless.reads.downloads import WalDownloads
+from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.partition import Partition
-
-# A log rolls only between appends, so segments are at least seven eighths full.
-_APPENDS_PER_SEGMENT: Final = 8
 
 
 class DivergedError(CorruptDataError):
@@ -38,7 +29,7 @@ class Copy:
         read_s: When a consumer was last seen.
     """
 
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: CoordinatedPartition, downloads: WalDownloads) -> None:
         self.partition: Final = partition
         self.log: Final = partition.log
         self.key: Final = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
@@ -48,26 +39,19 @@ class Copy:
         self.wanted_in = 0
         self.read_s = -inf
         self.is_closed = False
+        self._downloads = downloads
         self._version = -1
-        self._last: RecordBatch | None = None
         self._is_doubted = False
-        # Whatever the journal has is committed, so an append and its high watermark wake readers once.
-        self.log.set_replicated(False)
-
-    @property
-    def is_ready(self) -> bool:
-        """Whether it has been complete once, and so may serve consumers."""
-        return self.log.diskless.is_ready
 
     def has_reached(self, end_offset: int, request: int) -> bool:
         """Whether it agrees with the journal up to an offset, and has the bounds as of a request."""
-        is_current = self.is_ready and self.updated_in >= request and not self._is_doubted
-        return is_current and self.log.log_end_offset >= end_offset
+        is_current = self.partition.is_ready and self.updated_in >= request
+        return is_current and not self._is_doubted and self.log.log_end_offset >= end_offset
 
     def doubt(self) -> None:
         """Asks for the last batch again, because another coordinator may have another journal."""
         released_offset = 0 if self.known is None else self.known.released_offset
-        if self._last is not None and self._last.last_offset >= released_offset:
+        if self.log.last_entry and self.log.log_end_offset > released_offset:
             self._is_doubted, self._version = True, -1
 
     def position(self) -> Position:
@@ -84,59 +68,62 @@ class Copy:
         bounds = known
         if self.wanted_start > known.log_start_offset:
             bounds = bounds._replace(log_start_offset=self.wanted_start)
-        if partition.is_assigned_leader and partition.leader_epoch >= known.leader_epoch:
+        if partition.is_assigned_leader and (epoch := partition.leader_epoch) >= known.leader_epoch:
             released = self.log.diskless.released_offset
             if released > known.released_offset:
-                epoch = self.log.leader_epochs.epoch_for_offset(released - 1)
+                last = self.log.leader_epochs.epoch_for_offset(released - 1)
                 bounds = bounds._replace(
-                    released_offset=released, released_epoch=-1 if epoch is None else epoch
+                    released_offset=released, released_epoch=-1 if last is None else last
                 )
-            if partition.leader_epoch > known.leader_epoch:
-                bounds = bounds._replace(leader_epoch=partition.leader_epoch)
+            if epoch > known.leader_epoch:
+                bounds = bounds._replace(leader_epoch=epoch)
         return None if bounds is known else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
-        """Empties the log, so that it continues after the released records. Only until it is ready."""
-        log, start = self.log, bounds.log_start_offset
-        if bounds.released_offset > start:
+        """Empties the tail, so that it continues after the released records. Only until it is ready."""
+        start, released = bounds.log_start_offset, bounds.released_offset
+        if released > start:
             await bootstrap(
-                log,
-                offset=bounds.released_offset - 1,
+                self.log,
+                offset=released - 1,
                 epoch=bounds.released_epoch,
                 log_start_offset=start,
                 admit=self._admit,
             )
         else:
-            await log.truncate_fully_and_start_at(bounds.released_offset, admit=self._admit)
-        self._version, self._last, self._is_doubted = -1, None, False
+            self.log.restart_at(released, released)
+        self._version, self._is_doubted = -1, False
 
-    async def apply(self, update: Update) -> bool:
-        """Takes an update whose released offset the log has reached. Returns whether the partition's role may change.
+    def apply(self, update: Update) -> bool:
+        """Takes an update whose released offset the tail has reached. Returns whether the partition's role may change.
 
         Raises:
             DivergedError: The copy must be discarded.
-            AquiferError: The log has failed or is gone.
+            CorruptDataError: An entry is damaged.
         """
-        log, bounds = self.log, update.bounds
-        self._check_bounds(update)
-        if batches := self._new_batches(update):
-            await self._append(batches, bounds.leader_epoch)
-        self._admit()
-        end_offset = log.log_end_offset
+        _, version, bounds, end_offset, entries = update
+        log, partition, has_new_bounds = self.log, self.partition, bounds != self.known
+        own_end = log.log_end_offset
+        if has_new_bounds or end_offset < own_end:
+            self._check_bounds(update)
+        if self._is_doubted or (entries and offset_of(entries) != own_end):
+            entries = self._continuation(update)
+        if entries:
+            expect = self._downloads.expect_soon if partition.is_ready else self._downloads.expect
+            log.extend(entries, expect if partition.is_assigned_leader else None)
+            own_end = log.log_end_offset
         if bounds.log_start_offset > log.log_start_offset:
-            start = min(bounds.log_start_offset, end_offset)
-            await log.increase_log_start_offset(start, reason="the journal's log start")
-        if bounds != self.known:
+            log.move_log_start(min(bounds.log_start_offset, own_end), "the journal's log start")
+        if has_new_bounds:
             self.known = bounds
             log.diskless.release(bounds.released_offset)
             if bounds.released_offset > bounds.log_start_offset:
                 log.update_highest_offset_in_remote_storage(bounds.released_offset - 1)
-        is_complete = end_offset == update.end_offset and not self._is_doubted
-        self._version = update.version if is_complete else -1
-        diskless = log.diskless
-        if not is_complete or (diskless.is_ready and diskless.joined_epoch == bounds.leader_epoch):
+        is_complete = own_end == end_offset and not self._is_doubted
+        self._version = version if is_complete else -1
+        if not is_complete or partition.joined_epoch == bounds.leader_epoch:
             return False
-        diskless.is_ready, diskless.joined_epoch = True, bounds.leader_epoch
+        partition.is_ready, partition.joined_epoch = True, bounds.leader_epoch
         return True
 
     def _check_bounds(self, update: Update) -> None:
@@ -152,65 +139,32 @@ class Copy:
         ):
             raise DivergedError(f"the journal has gone back from {known} to {bounds}")
 
-    def _new_batches(self, update: Update) -> list[RecordBatch]:
-        """Empty if the update answers the position of an earlier copy, and would leave a gap."""
-        offset = self.log.log_end_offset - self._is_doubted
-        batches = [
-            each
-            for each in map(batch_of, split_entries(update.entries))
-            if each.last_offset >= offset
-        ]
-        if not batches or batches[0].base_offset > offset:
+    def _continuation(self, update: Update) -> bytes:
+        """The entries that follow the tail. Empty if the update answers the position of an earlier copy, and would leave a gap."""
+        log = self.log
+        offset = log.log_end_offset - self._is_doubted
+        entries = list(
+            dropwhile(
+                lambda each: batch_of(each).last_offset < offset, split_entries(update.entries)
+            )
+        )
+        if not entries or offset_of(entries[0]) > offset:
             # Released entries cannot be compared, but they were mirrored, so no rebuild changes them.
             self._is_doubted &= offset >= update.bounds.released_offset
-            return []
-        if self._is_doubted and self._last is not None:
-            if bytes(batches.pop(0).data) != bytes(self._last.data):
+            return b""
+        if self._is_doubted:
+            if entries.pop(0) != log.last_entry:
                 raise DivergedError(f"the journal has another batch at offset {offset}")
             self._is_doubted = False
-        return batches
-
-    async def _append(self, batches: Sequence[RecordBatch], leader_epoch: int) -> None:
-        log, base_offset = self.log, batches[0].base_offset
-        if base_offset < log.log_end_offset:
-            if self._last is not None or log.log_start_offset < log.log_end_offset:
+        elif (base_offset := offset_of(entries[0])) < offset:
+            if log.last_entry or log.log_start_offset < offset:
                 raise CorruptDataError(
-                    f"the journal has a batch across offset {log.log_end_offset}, where the copy ends"
+                    f"the journal has a batch across offset {offset}, where the copy ends"
                 )
             # The log start is inside this batch, which is copied whole.
-            await log.truncate_fully_and_start_at(base_offset, admit=self._admit)
-        for run in _runs(
-            list(_filled(batches, self._last)), log.config.segment_bytes // _APPENDS_PER_SEGMENT
-        ):
-            await log.append(
-                run[0] if len(run) == 1 else b"".join([each.data for each in run]),
-                leader_epoch=leader_epoch,
-                origin=AppendOrigin.REPLICATION,
-                admit=self._admit,
-            )
-            self._last = run[-1]
+            log.restart_at(base_offset, base_offset)
+        return b"".join(entries)
 
     def _admit(self) -> None:
         if self.is_closed:
             raise NotLeaderError(f"{self.log.topic_id_partition} has left this broker")
-
-
-def _filled(batches: Iterable[RecordBatch], last: RecordBatch | None) -> Iterator[RecordBatch]:
-    """With fillers in the gaps that a rebuild has left, so that segments adjoin and a fetch inside a gap moves on."""
-    for each in batches:
-        while last is not None and (gap := range(last.next_offset, each.base_offset)):
-            yield (last := filler(gap, last.partition_leader_epoch))
-        yield (last := each)
-
-
-def _runs(batches: Sequence[RecordBatch], most_bytes: int) -> Iterator[Sequence[RecordBatch]]:
-    """Consecutive batches whose records fit a size, or single ones."""
-    start = 0
-    if len(batches) > 1:
-        size_bytes = 0
-        for index, batch_bytes in enumerate(map(logical_size, batches)):
-            size_bytes += batch_bytes
-            if size_bytes > most_bytes and index > start:
-                yield batches[start:index]
-                start, size_bytes = index, batch_bytes
-    yield batches[start:]

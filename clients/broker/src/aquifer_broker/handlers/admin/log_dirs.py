@@ -11,7 +11,7 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteR
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import error_code_of
 
@@ -75,9 +75,15 @@ class DescribeLogDirsHandler:
         """Sizes of this broker's logs and of ongoing moves, by directory."""
         logs = self._services.logs
         wanted = _wanted(call.body.topics)
-        replicas = [(log, log.log_dir, _replica(log)) for log in logs.logs() if self._counts(log)]
+        replicas: list[tuple[Log, Path, dict[str, Any]]] = [
+            (log, log.log_dir, _replica(log, log.size_bytes)) for log in logs.logs()
+        ]
+        # A tail is in no log dir, but tools expect one.
+        for first in [path for path, _, online in logs.log_dir_states() if online][:1]:
+            homes = filter(self._is_home, logs.tails())
+            replicas += [(log, first, _replica(log, log.logical_bytes)) for log in homes]
         replicas += [
-            (each.log, each.log_dir, _replica(each.log, each.lag_bytes, future=True))
+            (each.log, each.log_dir, _future_replica(each.log, each.lag_bytes))
             for each in logs.future_logs()
             if each.log_dir != each.log.directory.parent
         ]
@@ -91,22 +97,28 @@ class DescribeLogDirsHandler:
         ]
         return {"error_code": ErrorCode.none, "results": results}
 
-    def _counts(self, log: PartitionLog) -> bool:
+    def _is_home(self, tail: Log) -> bool:
         """Tools add up the sizes, so only its home reports a coordinated partition."""
-        tip = log.topic_id_partition
+        tip = tail.topic_id_partition
         hosted = self._services.partitions.get(tip.topic, tip.partition)
-        return not log.config.is_coordinated or (hosted is not None and hosted.is_assigned_leader)
+        return hosted is not None and hosted.is_assigned_leader
 
 
-def _replica(log: PartitionLog, lag_bytes: int = 0, *, future: bool = False) -> dict[str, Any]:
-    local_offsets = log.log_end_offset - log.local_log_start_offset
-    size_bytes = log.logical_bytes if log.config.is_coordinated else log.size_bytes - lag_bytes
+def _replica(log: Log, size_bytes: int) -> dict[str, Any]:
     return {
         "partition_index": log.topic_id_partition.partition,
         "partition_size": size_bytes,
+        "offset_lag": 0,
+        "is_future_key": False,
+    }
+
+
+def _future_replica(log: Log, lag_bytes: int) -> dict[str, Any]:
+    local_offsets = log.log_end_offset - log.local_log_start_offset
+    return _replica(log, log.size_bytes - lag_bytes) | {
         # An estimate: a move copies bytes, not records.
         "offset_lag": math.ceil(local_offsets * lag_bytes / max(log.size_bytes, 1)),
-        "is_future_key": future,
+        "is_future_key": True,
     }
 
 

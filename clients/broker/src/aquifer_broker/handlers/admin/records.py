@@ -16,6 +16,7 @@ from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
@@ -28,7 +29,7 @@ _Key = tuple[str, int]
 class _Deletion:
     """A log start that was raised on the leader."""
 
-    partition: Partition
+    partition: Replica
     leader_epoch: int
     offset: int
 
@@ -94,14 +95,14 @@ class DeleteRecordsHandler:
 
     async def _raise_in_journal(self, hosted: Partition, offset: int) -> int | ErrorCode:
         log, remote = hosted.log, self._services.remote
-        if log.diskless.journal is None or remote is None or not hosted.serves_consumers:
+        if remote is None or not hosted.serves_consumers:
             return ErrorCode.not_leader_or_follower
         if offset == _TO_HIGH_WATERMARK:
             offset = log.high_watermark
         if not 0 <= offset <= log.high_watermark:
             return ErrorCode.offset_out_of_range
         try:
-            await log.diskless.journal.raise_start(offset)
+            await log.increase_log_start_offset(offset, reason="DeleteRecords")
         except UnavailableError:
             return ErrorCode.request_timed_out
         if hosted.is_leader:
@@ -137,7 +138,7 @@ class DeleteRecordsHandler:
             logger.exception("delete_records_failed", partition=str(hosted.topic_id_partition))
             return ErrorCode.unknown_server_error
 
-    async def _raise_start(self, hosted: Partition, offset: int) -> _Deletion | ErrorCode:
+    async def _raise_start(self, hosted: Replica, offset: int) -> _Deletion | ErrorCode:
         log, epoch = hosted.log, hosted.leader_epoch
         if log.config.compact and not log.config.delete:
             return ErrorCode.policy_violation

@@ -173,17 +173,22 @@ class _ConsumerFetch:
         session, version = self._session, self._call.version
         changed, reads, denied = session.changed, [], 0
         for number, entry in enumerate(entries, 1):
-            target, entry.answer = self._target(entry, version), None
-            if self._allows is not None and _is_denied(entry, self._allows):
-                read = PartitionRead(target=target, error=ErrorCode.topic_authorization_failed)
-                denied += 1
-            elif not (read := await fetch_pass.read(target)).is_idle:
-                reads.append(read)
+            read, entry.answer = entry.read, None
+            if read is None or not fetch_pass.resume(read, entry.position.fetch_offset):
+                target = self._target(entry, version)
+                if self._allows is not None and _is_denied(entry, self._allows):
+                    read = PartitionRead(target=target, error=ErrorCode.topic_authorization_failed)
+                    denied += 1
+                else:
+                    read = await fetch_pass.read(target)
+                entry.read = read
+                entry.watch(read.hosted)
+            if not read.is_idle:
+                if read.error is not ErrorCode.topic_authorization_failed:
+                    reads.append(read)
             elif session.is_full or entry.sent == watermarks_of(read):
                 # Nothing was awaited since the partition was found idle, so no change is missed.
                 changed.discard(entry)
-            entry.read = read
-            entry.watch(read.hosted)
             if not number % PAUSE_EVERY:
                 await self._call.pace.pause()
         return reads, denied

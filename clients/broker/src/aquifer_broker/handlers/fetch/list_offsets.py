@@ -17,7 +17,7 @@ from aquifer_core.errors import (
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
@@ -84,7 +84,7 @@ class _Lookup:
         return self.timestamp >= 0 or self.timestamp == _Special.MAX_TIMESTAMP
 
     @property
-    def log(self) -> PartitionLog:
+    def log(self) -> Log:
         return self.hosted.log
 
     @property
@@ -284,7 +284,7 @@ def _bounded(lookup: _Lookup, found: _Found) -> _Found:
     return _Found() if found.offset >= lookup.last_fetchable_offset else found
 
 
-def _epoch_at(log: PartitionLog, offset: int) -> int:
+def _epoch_at(log: Log, offset: int) -> int:
     epoch = log.leader_epochs.epoch_for_offset(offset)
     return epoch if epoch is not None else -1
 

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Self
 
 import structlog
+from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
@@ -22,7 +23,8 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.writer import BufferChain
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.selector import follower_in_rack
 
 logger = structlog.get_logger(__name__)
@@ -49,6 +51,8 @@ class PartitionRead:
         remote: Set while the records have yet to come from remote storage.
         available_bytes: What the local read would have returned without any size limit.
         is_idle: There is nothing to read, and will not be until the partition reports a change.
+        end_offset: Set if it reached the bound, and `FetchPass.resume` may go on from there: that offset.
+        basis: The partition's role and state for which the checks were made.
     """
 
     target: FetchTarget
@@ -63,6 +67,8 @@ class PartitionRead:
     leader_epoch: int = -1
     available_bytes: int = 0
     is_idle: bool = False
+    end_offset: int = -1
+    basis: tuple[Role, PartitionInfo] | None = None
 
     @property
     def size_bytes(self) -> int:
@@ -119,6 +125,8 @@ class FetchPass:
         self._services = services
         self._reader = reader
         self._isolation = isolation
+        self._is_committed = isolation is FetchIsolation.TXN_COMMITTED
+        self._is_aside = services.view.is_aside
         self._rack = rack
         self._remaining_bytes = max_bytes
         self._min_one_batch = True
@@ -149,16 +157,17 @@ class FetchPass:
         read = PartitionRead(target=target)
         if (hosted := self._find(read)) is None:
             return read
-        if not self._has_waited and (journal := hosted.log.diskless.journal_if_behind):
+        if not self._has_waited and hosted.log.acknowledged_end > hosted.log.high_watermark:
             self._has_waited = True
-            await journal.await_acknowledged()
+            await hosted.log.await_acknowledged()
         try:
             read.leader_epoch = hosted.leader_epoch
             read.offsets = offsets = hosted.log.offsets
             if not (self._diverges(read, hosted) or self._redirects(read, hosted)):
-                if self._is_idle(hosted, offsets, target.fetch_offset):
-                    read.is_idle = True
-                    read.aborted = () if self._isolation is FetchIsolation.TXN_COMMITTED else None
+                # A leader's choice of a read replica changes with its followers' progress.
+                if not (self._rack and isinstance(hosted, Replica) and hosted.is_leader):
+                    read.basis = hosted.role, hosted.info
+                if self._read_at_once(read, hosted, offsets):
                     return read
                 self._reads.append(read)
                 await self._read_local(read, hosted)
@@ -173,9 +182,59 @@ class FetchPass:
             await self._doubt(read, hosted)
         return read
 
+    def resume(self, read: PartitionRead, offset: int) -> bool:
+        """Makes an earlier read that reached the bound the next one, without repeating its checks. That is the usual step of a consumer.
+
+        Returns:
+            False if it takes a `read`.
+        """
+        hosted, basis = read.hosted, read.basis
+        if hosted is None or basis is None or read.end_offset != offset:
+            return False
+        if basis[0] is not hosted.role or basis[1] is not hosted.info or self._is_aside:
+            return False
+        target = read.target
+        # An older epoch may end before this offset.
+        if target.fetch_offset != offset and target.last_fetched_epoch not in (
+            -1,
+            read.leader_epoch,
+        ):
+            return False
+        target.fetch_offset, read.offsets = offset, hosted.log.offsets
+        try:
+            return self._read_at_once(read, hosted, read.offsets)
+        except AquiferError:
+            return False
+
+    def _read_at_once(self, read: PartitionRead, hosted: Partition, offsets: LogOffsets) -> bool:
+        """Completes a read that finds nothing, or all that there is in memory."""
+        log, offset = hosted.log, read.target.fetch_offset
+        bound, is_behind = (
+            offsets.bound(self._isolation),
+            log.acknowledged_end > offsets.high_watermark,
+        )
+        if is_behind or offset < offsets.local_log_start_offset or not hosted.serves_consumers:
+            return False
+        if offset >= bound:
+            if offset > offsets.log_end_offset or not log.is_online:
+                return False
+            read.aborted = () if self._is_committed else None
+            read.is_idle, read.end_offset, read.available_bytes = True, offset, 0
+            return True
+        granted_bytes = self._granted_bytes(min(read.target.max_bytes, self._remaining_bytes))
+        if (records := log.read_now(offset, granted_bytes, self._isolation)) is None:
+            return False
+        if self._is_committed:
+            read.aborted = log.diskless.aborted_between(offset, bound)
+        read.records, read.available_bytes = records, len(records)
+        read.is_idle, read.end_offset = False, bound
+        self._reads.append(read)
+        self._take(len(records))
+        return True
+
     def _find(self, read: PartitionRead) -> Partition | None:
         """The partition to read; None if the outcome is already set."""
-        if self._services.view.is_aside and self._sends_away(read.target):
+        if self._is_aside and self._sends_away(read.target):
             read.error = ErrorCode.not_leader_or_follower
             return None
         hosted = self._locate(read.target)
@@ -190,15 +249,6 @@ class FetchPass:
     def _sends_away(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None
         return topic is not None and self._services.sends_away(topic, target.partition)
-
-    def _is_idle(self, hosted: Partition, offsets: LogOffsets, offset: int) -> bool:
-        return (
-            offsets.bound(self._isolation) <= offset <= offsets.log_end_offset
-            and offsets.local_log_start_offset <= offset
-            and hosted.log.is_online
-            and hosted.serves_consumers
-            and hosted.log.diskless.journal_if_behind is None
-        )
 
     async def _doubt(self, read: PartitionRead, hosted: Partition) -> None:
         if hosted.log.config.is_coordinated:
@@ -248,12 +298,11 @@ class FetchPass:
         wanted_bytes = self._wanted_bytes(read)
         diskless, offset = hosted.log.diskless, read.target.fetch_offset
         # Twice the size, so that the consumer's next fetch is downloaded ahead.
-        if download := diskless.prepare(offset, self._isolation, 2 * wanted_bytes):
-            self.downloads.append(download)
-            if diskless.prepare(offset, self._isolation, wanted_bytes):
-                self.lacks_downloads = True
-                if diskless.prepare(offset, self._isolation):
-                    return
+        if missing := diskless.prepare(offset, self._isolation, 2 * wanted_bytes):
+            self.downloads.append(missing.download)
+            self.lacks_downloads |= missing.cached_bytes < max(1, wanted_bytes)
+            if not missing.cached_bytes:
+                return
         granted_bytes = self._granted_bytes(wanted_bytes)
         result = await hosted.log.read(
             read.target.fetch_offset,
@@ -266,9 +315,7 @@ class FetchPass:
         read.aborted = result.aborted_transactions
         read.available_bytes = result.available_bytes
         size_bytes = len(result.records)
-        self._spend(size_bytes)
-        self._services.response_budget.hold(size_bytes)
-        self.local_bytes += size_bytes
+        self._take(size_bytes)
         self.cut_short |= result.in_older_segment or (
             granted_bytes < wanted_bytes and size_bytes < read.available_bytes
         )
@@ -278,6 +325,11 @@ class FetchPass:
 
     def _granted_bytes(self, wanted_bytes: int) -> int:
         return self._services.response_budget.grant(wanted_bytes, self.local_bytes)
+
+    def _take(self, size_bytes: int) -> None:
+        self._spend(size_bytes)
+        self._services.response_budget.hold(size_bytes)
+        self.local_bytes += size_bytes
 
     def _spend(self, size_bytes: int) -> None:
         self._remaining_bytes -= size_bytes
@@ -338,7 +390,9 @@ class FetchPass:
             if hosted.is_assigned_leader and not self._has_zone and offset <= log.log_end_offset:
                 chosen = zone_broker(log.topic_id_partition.topic, hosted.info, self._rack_brokers)
                 read.preferred_replica = None if chosen == hosted.info.leader else chosen
-        elif services.config.replica_selector or log.config.diskless_enable:
+        elif isinstance(hosted, Replica) and (
+            services.config.replica_selector or log.config.diskless_enable
+        ):
             read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
         if read.preferred_replica is None:
             return False

@@ -44,7 +44,7 @@ async def session_topics(
                 await pace.pause()
         topics.append(topic_response(key, partitions))
     for entry in last_pass:
-        if entry.read is not None and not entry.read.is_idle:
+        if entry.read is not None and entry.read.end_offset < 0:
             entry.read = None
     return topics
 

@@ -30,7 +30,7 @@ class SessionEntry:
         position: As last named by the consumer.
         topic: What `key` and the partition stood for when they were last looked up.
         rank: Entries are read in this order.
-        read: The last read; between fetches, only one that found the partition idle.
+        read: The last read; between fetches, only one that reached the bound, without its records.
         answer: The response for an idle `read`, kept for the next full fetch.
         sent: The high watermark and log start that the consumer knows.
     """
@@ -114,7 +114,7 @@ class FetchSession:
     def doubt_all(self) -> None:
         """Makes the next pass look up and read every partition."""
         for entry in self.entries():
-            entry.topic = None
+            entry.topic = entry.read = entry.answer = None
             self.changed.add(entry)
 
     def take_back_answer(self) -> None:
@@ -147,7 +147,6 @@ class FetchSession:
         """Lets go of all partitions, so that their appends cost nothing until the next fetch."""
         for entry in self.entries():
             entry.watch(None)
-            entry.read = entry.answer = None
         self.doubt_all()
 
     def close(self) -> None:
@@ -170,7 +169,9 @@ class FetchSession:
             entry = SessionEntry(self, key, position)
             self.size += 1
             self.changed.add(entry)
-        elif entry.position != position:
+        elif (before := entry.position).fetch_offset != position.fetch_offset or before != position:
+            if _terms_of(before) != _terms_of(position):
+                entry.read = None
             entry.position = position
             self.changed.add(entry)
         entries[position.partition] = entry
@@ -192,3 +193,12 @@ class FetchSession:
         del entries[entry.position.partition]
         if not entries:
             del self.topics[entry.key]
+
+
+def _terms_of(position: FetchPartition) -> tuple[int, int, int]:
+    """All that a read depends on but the offset. Older versions have no epochs."""
+    return (
+        position.partition_max_bytes,
+        getattr(position, "current_leader_epoch", -1),
+        getattr(position, "last_fetched_epoch", -1),
+    )

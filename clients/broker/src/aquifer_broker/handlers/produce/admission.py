@@ -23,11 +23,11 @@ _MAX_NAMED_RECORDS: Final = 1000
 class BatchAdmission:
     """Validates one batch at a time, in the order of the calls."""
 
-    __slots__ = ("_allow_zstd", "_clock", "_lock", "_records_to_name", "_repeats", "_work")
+    __slots__ = ("_allow_zstd", "_lock", "_now_ms", "_records_to_name", "_repeats", "_work")
 
     def __init__(self, call: Call[ProduceRequest], clock: Clock) -> None:
         body, version, client = call.body, call.version, call.client
-        self._clock = clock
+        self._now_ms = clock.now_ms()
         self._allow_zstd = version >= ZSTD_SINCE
         self._work = RequestWork((client.principal, client.host))
         self._records_to_name = _MAX_NAMED_RECORDS
@@ -48,7 +48,7 @@ class BatchAdmission:
             if self._work.has_had_its_turn():
                 await self._work.let_others_run()
             return await validate_client_batch_async(
-                records, config, self._clock.now_ms(), allow_zstd=self._allow_zstd, work=self._work
+                records, config, self._now_ms, allow_zstd=self._allow_zstd, work=self._work
             )
         except (InvalidRecordError, InvalidTimestampError) as error:
             error.record_errors = error.record_errors[: max(1, self._records_to_name)]

@@ -9,7 +9,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import TopicIdPartition, shared_partition
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
@@ -68,10 +68,10 @@ class DisklessWrites:
             self._configured = self._configure(topic)
         _, config, writer = self._configured
         batch = await self._admission.validate(records, config)
-        check_append_size(batch.size_bytes, config)
+        partition = shared_partition(topic.topic_id.raw, topic.name, index)
+        check_append_size((sent := SentBatch.of(partition, batch)).size_bytes, config)
+        self.batches.append(sent)
         request = self._request = self._request or self._begin(body, version)
-        partition = topic.id_of(index)
-        self.batches.append(SentBatch.of(partition, batch))
         if batch.is_transactional and config.is_coordinated:
             return await self._add_transactional(writer, partition, batch, request)
         return partial(_response, await writer.add(partition, batch, request))
@@ -158,6 +158,8 @@ class DisklessWrites:
             span=produce_span(self._span),
             # Closing the connection is the only way to notify a producer with acks=0.
             on_failure=self._client.leave if body.acks == 0 else None,
+            # A transaction's partitions are added to it during the upload.
+            is_arriving=body.transactional_id is None,
         )
 
 

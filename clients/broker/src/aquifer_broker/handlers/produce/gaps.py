@@ -6,7 +6,7 @@ all partitions. Those already appended would then be stored twice.
 
 import struct
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
@@ -18,13 +18,8 @@ _SEQUENCES: Final = 2**31
 _MAX_GAPS: Final = 10_000
 
 
-class SequencedBatch(NamedTuple):
-    """A batch of an idempotent producer, and its position among the request's partitions."""
-
-    producer_partition: int
-    first_sequence: int
-    record_count: int
-    position: int
+SequencedBatch = tuple[int, int, int, int]
+"""Of an idempotent producer: a key of producer and partition, the first sequence, the records, and the position in the request."""
 
 
 def sequenced_batches(body: ProduceRequest, version: int) -> list[SequencedBatch]:
@@ -33,13 +28,14 @@ def sequenced_batches(body: ProduceRequest, version: int) -> list[SequencedBatch
         return []
     batches, position = [], 0
     for topic in body.topic_data:
+        name = hash(key_of(topic, version))
         for data in topic.partition_data:
             if data.records and len(data.records) >= _PRODUCER_FIELDS.size:
                 producer_id, epoch, first, count = _PRODUCER_FIELDS.unpack_from(data.records)
                 if producer_id >= 0:
                     # A hash bounds memory for any topic name; a collision costs one retry.
-                    key = hash((key_of(topic, version), data.index, producer_id, epoch))
-                    batches.append(SequencedBatch(key, first, count, position))
+                    key = hash((name, data.index, producer_id, epoch))
+                    batches.append((key, first, count, position))
             position += 1
     return batches
 
@@ -56,7 +52,8 @@ class SequenceGaps:
         """Rewrites final results. Each error is used once, so a real gap shows on the retry."""
         for key, first, count, position in batches:
             result = results[position]
-            code = result["error_code"]
+            if not (code := result["error_code"]):
+                continue
             if code is ErrorCode.out_of_order_sequence_number:
                 code = result["error_code"] = self._errors.pop((key, first), code)
             if code.retriable:

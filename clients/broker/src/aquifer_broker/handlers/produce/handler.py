@@ -46,7 +46,7 @@ from aquifer_broker.protocol.messages.produce import (
 )
 from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
@@ -88,6 +88,9 @@ class ProduceHandler:
             traced = ProduceTrace(body, version, self._services.find_topic)
             span = traced.span
         diskless = DisklessWrites(self._services, call.client, admission, span)
+        targets = [self._target(key_of(topic, version)) for topic in body.topic_data]
+        if body.transactional_id is not None or not all(each.is_diskless for each in targets):
+            call.client.may_pause = False
         appends = (
             self._append(
                 call,
@@ -97,8 +100,7 @@ class ProduceHandler:
                 commits=commits,
                 diskless=diskless,
             )
-            for topic in body.topic_data
-            for target in (self._target(key_of(topic, version)),)
+            for topic, target in zip(body.topic_data, targets, strict=True)
             for data in topic.partition_data
         )
         # Concurrent appends of a transaction share one verification request.
@@ -158,7 +160,7 @@ class ProduceHandler:
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> _Outcome:
-        body, version = call.body, call.version
+        body, version = call.request.body, call.request.api_version
         key, hosted = target.key, self._leader_or_refusal(call, target, data)
         if isinstance(hosted, ErrorCode):
             return self._refusal(call, target, data.index, hosted)
@@ -222,9 +224,10 @@ class ProduceHandler:
 
     def _leader_or_refusal(
         self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
-    ) -> Partition | TopicInfo | ErrorCode:
+    ) -> Replica | TopicInfo | ErrorCode:
         """A diskless partition needs no leader here, and yields its topic."""
-        if call.body.acks not in _ACKS:
+        acks = call.request.body.acks
+        if acks not in _ACKS:
             return ErrorCode.invalid_required_acks
         if data.records is None:
             return ErrorCode.invalid_record
@@ -233,8 +236,8 @@ class ProduceHandler:
             return topic
         if target.is_diskless and (info := topic.partition(data.index)) is not None:
             # With acks=0 a refusal would lose the batch.
-            is_sent_away = call.body.acks != 0 and (
-                self._services.sends_away(topic, data.index)
+            is_sent_away = acks != 0 and (
+                (self._services.view.is_aside and self._services.sends_away(topic, data.index))
                 or (target.is_coordinated and has_moved(self._services, call, topic, info))
             )
             return ErrorCode.not_leader_or_follower if is_sent_away else topic
@@ -244,8 +247,12 @@ class ProduceHandler:
 def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
-    windows.responded(client)
-    return respond()
+    pause_ms, response = windows.responded(client), respond()
+    results = (each for topic in response["responses"] for each in topic["partition_responses"])
+    # After an error, the producer may need this connection for metadata.
+    if pause_ms and not any(each["error_code"] for each in results):
+        response["throttle_time"] = pause_ms
+    return response
 
 
 async def _when_committed(

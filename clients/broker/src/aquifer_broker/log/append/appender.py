@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
+from aquifer_core.formats.batches.batch_layout import TIMESTAMP_TYPE_MASK
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.batches.record_batch import RecordBatch
@@ -49,15 +50,12 @@ def append_records(
             marker = marker_of(batch)
         else:
             if is_diskless is None:
-                is_diskless = state.is_scratch or is_placeholder(batch)
+                is_diskless = is_placeholder(batch)
             if is_diskless:
                 stored = coordinates_of(batch)
                 extra_bytes += stored.size_bytes - batch.size_bytes
         markers.append(marker)
         places.append(stored)
-    if state.is_scratch:
-        # A marker holds its journal entry until it is tiered, so its segment must roll like the others.
-        is_diskless = True
     if origin is not AppendOrigin.REPLICATION and (
         earlier := _admit(state, batches, markers, places[0], origin)
     ):
@@ -70,6 +68,10 @@ def append_records(
     segment.append(plan.pieces, plan.batches, plan.size_bytes)
     _update_state(state, segment, plan, zip(batches, plan.batches, markers, places, strict=True))
     state.log_end_offset = last_offset + 1
+    if origin is not AppendOrigin.REPLICATION:
+        offsets = range(first_offset, last_offset + 1)
+        resources.recent.add(state.recent, offsets, plan.pieces, plan.size_bytes)
+    resources.on_grown(plan.size_bytes)
     return AppendInfo(
         first_offset, last_offset, plan.log_append_time_ms, state.log_start_offset, plan.size_bytes
     )
@@ -158,10 +160,28 @@ def _update_state(
     summary = state.segments.diskless.get(segment)
     for batch, appended, marker, stored in written:
         if summary is not None:
-            summary.add(appended, stored)
+            _summarize(summary, plan, batch, appended, stored)
         completed = state.producers.apply(batch, appended, marker)
         if completed is not None and completed.is_aborted:
             segment.transaction_index.append(state.producers.aborted_transaction(completed))
+
+
+def _summarize(
+    summary: DisklessSegment,
+    plan: AppendPlan,
+    batch: RecordBatch,
+    appended: AppendedBatch,
+    stored: Coordinates | None,
+) -> None:
+    """`batch` lacks what a leader sets in its header."""
+    if stored is None:
+        position = summary.logical_bytes - summary.extra_bytes
+        written = summary.segment.log_file.read_now(position, appended.size_bytes)
+        summary.add_marker(RecordBatch(written))
+        return
+    epoch = batch.partition_leader_epoch if plan.leader_epoch is None else plan.leader_epoch
+    is_stamped = plan.log_append_time_ms >= 0 or bool(batch.attributes & TIMESTAMP_TYPE_MASK)
+    summary.add_placeholder(appended, stored, epoch, is_stamped=is_stamped)
 
 
 def _duplicate_info(state: LogState, duplicate: BatchMetadata) -> AppendInfo:

@@ -9,17 +9,23 @@ from itertools import islice
 from typing import Final
 
 from aquifer_core.bounds.records import RECORDS_PER_BATCH
+from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import (
+    ATTRIBUTES_POSITION,
     BATCH_HEADER,
     BATCH_PREFIX,
     CODEC_MASK,
+    CONTROL_MASK,
+    DELETE_HORIZON_MASK,
     LOG_OVERHEAD_BYTES,
     MAGIC,
+    TIMESTAMP_TYPE_MASK,
+    TRANSACTIONAL_MASK,
     CompressionCodec,
     TimestampType,
 )
-from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     iter_batches,
@@ -52,6 +58,12 @@ from aquifer_broker.log.errors import (
 )
 
 _NO_TIMESTAMP: Final = -1
+_ZSTD: Final = int(CompressionCodec.ZSTD)
+_LOG_APPEND_TIME: Final = TimestampType.LOG_APPEND_TIME
+# By `compression.type`. With `producer`, a batch keeps its own.
+_TARGET_CODECS: Final[dict[str, int]] = {
+    each.name.lower() if each else "uncompressed": each for each in CompressionCodec
+}
 _MAX_RECORD_ERRORS: Final = 1000
 # Input that keeps rebuilding their code tables is slow to decompress, however little it yields.
 _ENTROPY_CODECS: Final = (CompressionCodec.GZIP, CompressionCodec.ZSTD)
@@ -96,14 +108,15 @@ async def validate_client_batch_async(
     work = work or RequestWork()
     work.check_budget()
     batch = _validate_header(records, config)
-    codec, count, size_bytes = batch.codec, batch.record_count, batch.size_bytes
-    if codec is CompressionCodec.ZSTD and not allow_zstd:
+    header = batch.header
+    codec, count, size_bytes = header[5] & CODEC_MASK, header[12], LOG_OVERHEAD_BYTES + header[1]
+    if codec == _ZSTD and not allow_zstd:
         raise UnsupportedCompressionError("zstd requires Produce version 7 or later")
     inline_bytes = _INLINE_ENTROPY_BYTES if codec in _ENTROPY_CODECS else INLINE.size_bytes
     if (
         count <= INLINE.records
         and size_bytes <= inline_bytes
-        and _target_codec(batch, config) is codec
+        and _TARGET_CODECS.get(config.compression_type, codec) == codec
     ):
         try:
             return work.run_inline(INLINE, _validate_records, batch, config, now_ms)
@@ -140,68 +153,71 @@ def _only_batch(records: Buffer) -> RecordBatch:
     return batches[0]
 
 
-def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:
+def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:  # noqa: C901
+    """One function, because it runs for every batch. Only a failed check calls another, for its error."""
     batch = _only_batch(records)
-    if batch.base_offset != 0:
-        raise InvalidRecordError(f"a client's base offset must be 0, not {batch.base_offset}")
-    check_batch_size(batch, config)
-    validate_crc(batch)
-    _check_fields(batch)
-    # On this error the Java producer splits the batch and sends it again.
-    check_limit(RECORDS_PER_BATCH, batch.record_count, RecordTooLargeError)
-    return batch
-
-
-def _check_fields(batch: RecordBatch) -> None:
-    attributes, count = batch.attributes, batch.record_count
-    if attributes & CODEC_MASK > CompressionCodec.ZSTD:
+    offset, length, _, _, crc, attributes, delta, _, _, producer_id, epoch, sequence, count = (
+        batch.header
+    )
+    if offset != 0:
+        raise InvalidRecordError(f"a client's base offset must be 0, not {offset}")
+    if LOG_OVERHEAD_BYTES + length > config.max_message_bytes:
+        check_batch_size(batch, config)
+    if crc32c(batch.data[ATTRIBUTES_POSITION:]) != crc:
+        validate_crc(batch)
+    if attributes & CODEC_MASK > _ZSTD:
         raise InvalidRecordError(f"unknown codec {attributes & CODEC_MASK}")
-    if count != batch.last_offset_delta + 1 or count < 1:
-        raise InvalidRecordError(
-            f"record count {count} does not match offset deltas 0..{batch.last_offset_delta}"
-        )
+    if count != delta + 1 or count < 1:
+        raise InvalidRecordError(f"record count {count} does not match offset deltas 0..{delta}")
     if attributes & PLACEHOLDER_MASK:
         raise InvalidRecordError("batch attribute bit 14 is reserved for diskless placeholders")
-    if batch.is_control or batch.has_delete_horizon:
+    if attributes & (CONTROL_MASK | DELETE_HORIZON_MASK):
         raise InvalidRecordError("clients may not write control records or a delete horizon")
-    if batch.producer_id >= 0 and (batch.base_sequence < 0 or batch.producer_epoch < 0):
+    if producer_id >= 0 and (sequence < 0 or epoch < 0):
         raise InvalidRecordError(
-            f"producer {batch.producer_id} sent epoch {batch.producer_epoch} and sequence {batch.base_sequence}"
+            f"producer {producer_id} sent epoch {epoch} and sequence {sequence}"
         )
-    if batch.is_transactional and batch.producer_id < 0:
+    if producer_id < 0 and attributes & TRANSACTIONAL_MASK:
         raise InvalidRecordError("a transactional batch must have a producer id")
+    if count > RECORDS_PER_BATCH.most:
+        # On this error the Java producer splits the batch and sends it again.
+        check_limit(RECORDS_PER_BATCH, count, RecordTooLargeError)
+    return batch
 
 
 def _validate_records(
     meter: LaneMeter, batch: RecordBatch, config: LogConfig, now_ms: int
 ) -> RecordBatch:
+    attributes, _, base_ms, stated_ms, _, _, _, count = batch.header[5:]
+    sent_codec = attributes & CODEC_MASK
     try:
-        data = _decompressed(meter, batch)
-        deltas, keyed, sequential = scan_records(data, batch.record_count, meter)
+        data = _decompressed(meter, batch) if sent_codec else bytes(batch.records_data)
+        deltas, keyed, sequential = scan_records(data, count, meter)
     except CorruptRecordError as error:
         # The checksum matched, so a retry, which CORRUPT_MESSAGE invites, cannot help.
         raise InvalidRecordError(error.message) from error
-    if len(data) > config.max_decompressed_message_bytes and batch.codec:
-        _check_record_sizes(meter, data, batch.record_count, config.max_decompressed_message_bytes)
-    if batch.timestamp_type is not TimestampType.CREATE_TIME:
+    if sent_codec and len(data) > config.max_decompressed_message_bytes:
+        _check_record_sizes(meter, data, count, config.max_decompressed_message_bytes)
+    if attributes & TIMESTAMP_TYPE_MASK:
         raise InvalidTimestampError("a producer must not set the timestamp type to LogAppendTime")
-    base_ms = batch.base_timestamp_ms
     deltas.discard(_NO_TIMESTAMP - base_ms)
-    extremes = (base_ms + min(deltas), base_ms + max(deltas)) if deltas else ()
-    allowed = _allowed_timestamps(config, now_ms)
-    is_in_time = not extremes or (allowed.start <= extremes[0] and extremes[1] < allowed.stop)
+    first_ms, last_ms = _allowed_timestamps(config, now_ms)
+    newest_ms = base_ms + max(deltas) if deltas else _NO_TIMESTAMP
+    is_in_time = not deltas or (first_ms <= base_ms + min(deltas) and newest_ms <= last_ms)
     if not is_in_time or (not keyed and config.compact):
+        allowed = range(first_ms, last_ms + 1)
         raise _record_errors(meter, batch, data, allowed, keys_required=config.compact)
-    max_timestamp_ms = max((_NO_TIMESTAMP, *extremes))
-    codec = _target_codec(batch, config)
-    if codec is not batch.codec or not sequential:
+    newest_ms = max(newest_ms, _NO_TIMESTAMP)
+    target = _TARGET_CODECS.get(config.compression_type, sent_codec)
+    if target != sent_codec or not sequential:
         if not sequential:
             data = renumber_records(data, meter)
+        codec = CompressionCodec(target)
         payload = _compressed(meter, codec, data, config)
-        batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=max_timestamp_ms)
+        batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=newest_ms)
         check_batch_size(batch, config)
-    elif max_timestamp_ms != batch.max_timestamp_ms:
-        batch = rebuild_batch(batch, batch.records_data, max_timestamp_ms=max_timestamp_ms)
+    elif newest_ms != stated_ms:
+        batch = rebuild_batch(batch, batch.records_data, max_timestamp_ms=newest_ms)
     return batch
 
 
@@ -218,8 +234,6 @@ def _check_record_sizes(meter: LaneMeter, data: bytes, count: int, limit_bytes: 
 
 def _decompressed(meter: LaneMeter, batch: RecordBatch) -> bytes:
     codec, limit_bytes = batch.codec, meter.lane.size_bytes
-    if codec is CompressionCodec.NONE:
-        return bytes(batch.records_data)
     try:
         data = decompress_new_records(codec, batch.records_data, limit_bytes, meter)
     except CorruptRecordError as error:
@@ -243,19 +257,13 @@ def _compressed(meter: LaneMeter, codec: CompressionCodec, data: bytes, config: 
     return compress_records(codec, data, level, config.max_message_bytes)
 
 
-def _target_codec(batch: RecordBatch, config: LogConfig) -> CompressionCodec:
-    name = config.compression_type
-    if name == "producer":
-        return batch.codec
-    return CompressionCodec.NONE if name == "uncompressed" else CompressionCodec[name.upper()]
-
-
-def _allowed_timestamps(config: LogConfig, now_ms: int) -> range:
-    if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
-        return range(-(2**63), 2**63)
-    return range(
+def _allowed_timestamps(config: LogConfig, now_ms: int) -> tuple[int, int]:
+    """The first and the last."""
+    if config.message_timestamp_type is _LOG_APPEND_TIME:
+        return -LONG_MAX - 1, LONG_MAX
+    return (
         now_ms - config.message_timestamp_before_max_ms,
-        min(now_ms + config.message_timestamp_after_max_ms + 1, 2**63),
+        min(now_ms + config.message_timestamp_after_max_ms, LONG_MAX),
     )
 
 

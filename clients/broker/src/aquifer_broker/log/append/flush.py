@@ -21,10 +21,6 @@ async def flush_log(state: LogState, offset: int) -> None:
     Raises:
         OSError: The disk failed.
     """
-    if state.is_scratch:
-        state.finished = []
-        state.recovery_point = max(state.recovery_point, min(offset, state.log_end_offset))
-        return
     async with state.flushing:
         await _save_leader_epochs(state)
         segments = _unflushed(state, offset)
@@ -66,7 +62,7 @@ async def save_leader_epochs(state: LogState) -> None:
 
 
 async def _save_leader_epochs(state: LogState) -> None:
-    if state.epochs_saved or state.is_scratch:
+    if state.epochs_saved:
         return
     text = format_leader_epochs(state.leader_epochs.entries)
     state.epochs_saved = True

@@ -31,6 +31,7 @@ class AppendPlan(NamedTuple):
         epochs: Leader epochs that begin with this append.
         max_timestamp_ms: -1 when no record has one.
         log_append_time_ms: -1 when producers set the timestamps.
+        leader_epoch: None when the batches keep their own.
     """
 
     pieces: list[Buffer]
@@ -39,6 +40,7 @@ class AppendPlan(NamedTuple):
     size_bytes: int
     max_timestamp_ms: int
     log_append_time_ms: int
+    leader_epoch: int | None = None
 
 
 def plan_leader_append(
@@ -74,7 +76,7 @@ def plan_leader_append(
         batches.append(AppendedBatch(next_offset, last_offset, batch.size_bytes, timestamp_ms))
         next_offset, max_timestamp_ms = last_offset + 1, max(max_timestamp_ms, timestamp_ms)
     return AppendPlan(
-        pieces, batches, epochs, analyzed.size_bytes, max_timestamp_ms, append_time_ms
+        pieces, batches, epochs, analyzed.size_bytes, max_timestamp_ms, append_time_ms, leader_epoch
     )
 
 

@@ -47,7 +47,10 @@ class RequestWork:
 
     def check_budget(self) -> None:
         """Raises `RequestBudgetError` once the budget is used up. The first batch always passes, so retries make progress."""
-        if self._cpu_s or self._decompressed_bytes:
+        if (
+            self._decompressed_bytes > DECOMPRESSED_REQUEST.most
+            or self._cpu_s * 1000 > VALIDATION_TIME.most
+        ):
             check_limit(DECOMPRESSED_REQUEST, self._decompressed_bytes, RequestBudgetError)
             check_limit(VALIDATION_TIME, int(self._cpu_s * 1000), RequestBudgetError)
 

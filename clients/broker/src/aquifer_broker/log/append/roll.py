@@ -36,6 +36,8 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
             state.directory, base_offset, state.config, now_ms=resources.clock.now_ms(), create=True
         )
     active.finish()
+    # Compaction may change a rolled segment.
+    state.recent.appends.clear()
     state.segments.add(segment)
     resources.on_rolled(state.topic_id_partition)
     logger.info(

@@ -3,7 +3,6 @@
 from typing import ClassVar
 
 from aquifer_core.errors import PreconditionError
-from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.journal.placeholder import Coordinates
 
 from aquifer_broker.log.state import LogState
@@ -19,11 +18,12 @@ class FencedWalFileError(PreconditionError):
 def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
     """The result of an earlier commit of the same batch."""
     for segment in reversed(state.segments.diskless.values()):
-        if (batch := segment.find(stored)) is not None:
+        if (number := segment.find(stored)) is not None:
+            offsets = segment.offsets_of(number)
             return AppendInfo(
-                first_offset=batch.base_offset,
-                last_offset=batch.last_offset,
-                log_append_time_ms=_append_time_ms(batch),
+                first_offset=offsets.start,
+                last_offset=offsets.stop - 1,
+                log_append_time_ms=segment.append_time_of(number),
                 log_start_offset=state.log_start_offset,
                 size_bytes=0,
                 duplicate=True,
@@ -42,7 +42,3 @@ def check_above_floor(state: LogState, stored: Coordinates) -> None:
             f"WAL file {stored.file} is too old to commit (floor {state.wal_floor}); if this persists,"
             f" check the connection of broker {stored.file.broker_id} to the metadata service"
         )
-
-
-def _append_time_ms(batch: RecordBatch) -> int:
-    return batch.max_timestamp_ms if batch.timestamp_type is TimestampType.LOG_APPEND_TIME else -1

@@ -1,27 +1,30 @@
-"""Presents a diskless segment, from any batch on, as a classic segment for tiering.
+"""Builds a classic segment for tiering from a diskless one, from any batch on.
 
 Replicas roll independently, so a new leader's segment may begin with batches whose WAL files
 are gone. Only the rest of it is exported.
 """
 
-from collections.abc import AsyncIterator
-from dataclasses import replace
+import asyncio
+from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
 from aquifer_core.formats.indexes import offset_index, time_index, transaction_index
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.segment import LogSegmentData
 
-from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.log.diskless.log import DisklessLog
-from aquifer_broker.log.diskless.segment import DisklessSegment
+from aquifer_broker.log.diskless.batches import WalBatches
+from aquifer_broker.log.diskless.records import WalRecords
 
 _READ_BYTES: Final = 4 << 20
+# Each of these steps takes a few milliseconds.
+_READ_BATCHES: Final = 256
+_INDEXED_BATCHES: Final = 2048
 _PIECE_BYTES: Final = 1 << 20
 
 
 class _MaterialisedSource:
-    def __init__(self, log: DisklessLog, segment: DisklessSegment, batches: range) -> None:
+    def __init__(self, log: WalRecords, segment: WalBatches, batches: range) -> None:
         self.size_bytes = segment.size_of(batches)
         self._log = log
         self._segment = segment
@@ -30,59 +33,67 @@ class _MaterialisedSource:
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
         segment, rest = self._segment, self._batches
         while rest:
-            data = await self._log.records(segment, segment.limited(rest, _READ_BYTES), keep=False)
+            step = segment.limited(rest[:_READ_BATCHES], _READ_BYTES)
+            data = await self._log.records(segment, step)
             rest = rest[len(segment.limited(rest, len(data))) :]
             for start in range(0, len(data), _PIECE_BYTES):
                 yield memoryview(data)[start : start + _PIECE_BYTES]
+            await asyncio.sleep(0)
 
 
-def describe_from(segment: DisklessSegment, offset: int, whole: RolledSegment) -> RolledSegment:
-    """Describes the part of a segment that starts with the batch holding an offset."""
+def describe_from(
+    segment: WalBatches, offset: int, aborted: Iterable[AbortedTransaction], max_timestamp_ms: int
+) -> RolledSegment:
+    """Describes the part of a rolled segment that starts with the batch holding an offset."""
     segment.check()
     batches = range(segment.number_of(offset), len(segment.files))
-    return replace(
-        whole,
-        base_offset=segment.offsets[batches.start],
+    base_offset = segment.offsets[batches.start]
+    return RolledSegment(
+        base_offset=base_offset,
+        end_offset=segment.end_offset - 1,
         size_bytes=segment.size_of(batches),
-        has_aborted_transactions=bool(_aborted(segment, batches)),
+        max_timestamp_ms=max_timestamp_ms,
+        has_aborted_transactions=any(each.last_offset >= base_offset for each in aborted),
     )
 
 
 async def materialised_data(
-    log: DisklessLog,
-    segment: DisklessSegment,
+    log: WalRecords,
+    segment: WalBatches,
     offset: int,
-    data: LogSegmentData,
+    *,
+    aborted: Iterable[AbortedTransaction],
     interval_bytes: int,
+    leader_epochs: bytes,
+    producer_snapshot: bytes | None,
 ) -> LogSegmentData:
-    """Replaces the log and indexes in the placeholder segment's `data`."""
+    """The parts of what `describe_from` describes. The records are read as they are uploaded."""
     segment.check()
     batches = range(segment.number_of(offset), len(segment.files))
-    aborted = _aborted(segment, batches)
-    offsets, times = await on_disk(_indexes, segment, batches, interval_bytes)
-    return replace(
-        data,
+    transactions = b"".join(
+        transaction_index.encode_entry(each)
+        for each in aborted
+        if each.last_offset >= segment.offsets[batches.start]
+    )
+    offsets, times = await _indexes(segment, batches, interval_bytes)
+    return LogSegmentData(
         log_segment=_MaterialisedSource(log, segment, batches),
         offset_index=offsets,
         time_index=times,
-        transaction_index=aborted or None,
+        transaction_index=transactions or None,
+        producer_snapshot=producer_snapshot,
+        leader_epochs=leader_epochs,
     )
 
 
-def _aborted(segment: DisklessSegment, batches: range) -> bytes:
-    return b"".join(
-        transaction_index.encode_entry(each)
-        for each in segment.segment.transaction_index.entries
-        if each.last_offset >= segment.offsets[batches.start]
-    )
-
-
-def _indexes(segment: DisklessSegment, batches: range, interval_bytes: int) -> tuple[bytes, bytes]:
+async def _indexes(segment: WalBatches, batches: range, interval_bytes: int) -> tuple[bytes, bytes]:
     """The offset and time index, by the rule of `LogSegment.index_batch`."""
     offsets, times = bytearray(), bytearray()
     indexed_position, indexed_ms, newest = 0, -1, (-1, 0)
     for number in batches:
-        position = segment.size_of(range(batches.start, number))
+        if not (number + 1) % _INDEXED_BATCHES:
+            await asyncio.sleep(0)
+        position = segment.logical_positions[number] - segment.logical_positions[batches.start]
         last_offset = segment.offsets[number + 1] - 1 - segment.offsets[batches.start]
         if segment.max_timestamps[number] > newest[0]:
             newest = (segment.max_timestamps[number], last_offset)

@@ -113,9 +113,8 @@ async def restart_log(
     if producer_snapshot is not None:
         producers = ProducerState.from_snapshot(offset, producer_snapshot)
     new_epochs = LeaderEpochCache(epochs).entries
-    if not state.is_scratch:
-        async with state.flushing:
-            await on_disk(_prepare_restart, state, producers, new_epochs)
+    async with state.flushing:
+        await on_disk(_prepare_restart, state, producers, new_epochs)
     for segment in state.segments:
         _remove_now(state, segment)
     remove_snapshots_above(state.directory, -1, but=offset)

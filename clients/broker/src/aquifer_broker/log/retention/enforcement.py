@@ -11,10 +11,10 @@ from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_broker.log.append.roll import delete_segments, roll_log
 from aquifer_broker.log.resources import LogResources
 from aquifer_broker.log.retention.policy import (
-    LocalRetentionPolicy,
     RetentionReason,
     SegmentSummary,
     decide_local_retention,
+    local_policy,
 )
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
@@ -29,7 +29,10 @@ def delete_expired_segments(
         OSError: The disk failed.
     """
     decision = decide_local_retention(
-        _summaries(state), _policy(state), reason, expiry_time_ms(resources.clock)
+        _summaries(state),
+        local_policy(state, state.segments.logical_bytes),
+        reason,
+        expiry_time_ms(resources.clock),
     )
     expired = islice(state.segments.oldest_first(), decision.segments)
     doomed = list(takewhile(partial(_may_delete, state), expired))
@@ -45,7 +48,10 @@ def delete_expired_segments(
 def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     """Returns what retention would delete permanently if expiration were not paused."""
     config = state.config
-    policy = replace(_policy(state), delete=config.delete and not config.copied_to_remote)
+    policy = replace(
+        local_policy(state, state.segments.logical_bytes),
+        delete=config.delete and not config.copied_to_remote,
+    )
     segments = list(_summaries(state))
     count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
     count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
@@ -77,23 +83,4 @@ def _may_delete(state: LogState, segment: LogSegment) -> bool:
     return summary is None or (
         state.end_of(segment) <= state.wal_released_offset
         and summary.newest_epoch <= state.wal_floor
-    )
-
-
-def _policy(state: LogState) -> LocalRetentionPolicy:
-    config = state.config
-    return LocalRetentionPolicy(
-        retention_ms=config.effective_local_retention_ms,
-        retention_bytes=config.effective_local_retention_bytes,
-        # Deleting the local copy of a remote segment loses nothing, so neither a pause nor the policy stops it.
-        delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
-        copied_to_remote=config.copied_to_remote,
-        log_start_offset=state.log_start_offset,
-        start_offset=(
-            state.local_log_start_offset if config.copied_to_remote else state.log_start_offset
-        ),
-        high_watermark=state.high_watermark,
-        log_end_offset=state.log_end_offset,
-        highest_offset_in_remote_storage=state.highest_offset_in_remote_storage,
-        size_bytes=state.segments.logical_bytes,
     )

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
+from aquifer_broker.log.base_state import BaseState
+
 
 class RetentionReason(StrEnum):
     """Why local segments are deleted."""
@@ -60,6 +62,26 @@ class RetentionDecision:
     reason: RetentionReason
     segments: int
     roll: bool
+
+
+def local_policy(state: BaseState, size_bytes: int) -> LocalRetentionPolicy:
+    """The limits of a log whose local segments have this size."""
+    config = state.config
+    return LocalRetentionPolicy(
+        retention_ms=config.effective_local_retention_ms,
+        retention_bytes=config.effective_local_retention_bytes,
+        # Deleting the local copy of a remote segment loses nothing, so neither a pause nor the policy stops it.
+        delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
+        copied_to_remote=config.copied_to_remote,
+        log_start_offset=state.log_start_offset,
+        start_offset=(
+            state.local_log_start_offset if config.copied_to_remote else state.log_start_offset
+        ),
+        high_watermark=state.high_watermark,
+        log_end_offset=state.log_end_offset,
+        highest_offset_in_remote_storage=state.highest_offset_in_remote_storage,
+        size_bytes=size_bytes,
+    )
 
 
 def decide_local_retention(

@@ -3,26 +3,24 @@
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
-import structlog
-from aquifer_core.errors import CorruptIndexError, RemoteResourceNotFoundError
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
-from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
 from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.diskless.export import describe_from, materialised_data
 from aquifer_broker.log.diskless.log import DisklessLog
+from aquifer_broker.log.producers.outcomes import with_outcomes
 from aquifer_broker.log.producers.snapshots import snapshot_path
 from aquifer_broker.log.reader import local_aborted_transactions
 from aquifer_broker.log.segments.log_file import LogFile
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.state import LogState
-
-logger = structlog.get_logger(__name__)
 
 _PIECE_BYTES: Final = 1 << 20
 
@@ -75,7 +73,9 @@ def describe_rolled_segments(
     ]
     for index, segment in enumerate(segments[:-1]):
         if (summary := state.segments.diskless.get(segment)) is not None:
-            rolled[index] = describe_from(summary, from_offset, rolled[index])
+            whole, aborted = rolled[index], segment.transaction_index.entries
+            part = describe_from(summary, from_offset, aborted, whole.max_timestamp_ms)
+            rolled[index] = replace(part, end_offset=whole.end_offset)
     return rolled
 
 
@@ -109,41 +109,23 @@ async def export_segment(
                 producer_snapshot=_snapshot(state, end),
                 leader_epochs=format_leader_epochs(state.leader_epochs.entries_in_range(-1, end)),
             )
-        if diskless.journal is not None:
-            await diskless.journal.await_mirror()
         if summary is not None:
-            interval_bytes = state.config.index_interval_bytes
-            data = await materialised_data(diskless, summary, base_offset, data, interval_bytes)
+            data = await materialised_data(
+                diskless,
+                summary,
+                base_offset,
+                aborted=transactions.entries,
+                interval_bytes=state.config.index_interval_bytes,
+                leader_epochs=data.leader_epochs,
+                producer_snapshot=data.producer_snapshot,
+            )
         yield data
 
 
 def _snapshot(state: LogState, offset: int) -> bytes | None:
-    """The snapshot before an offset; None when the log is older than snapshots.
-
-    It carries the outcomes of the transactions that are open there, because their markers may be lost before they are copied.
-    """
+    """The snapshot before an offset; None when the log is older than snapshots."""
     try:
         data = snapshot_path(state.directory, offset).read_bytes()
     except FileNotFoundError:
         return None
-    try:
-        producers = decode_producers(data)
-        starts = {each.entry.current_txn_first_offset for each in producers} - {-1}
-        decided = set(filter(state.producers.is_decided, starts))
-        if not decided:
-            return data
-        aborted = {each.first_offset for each in local_aborted_transactions(state, offset, offset)}
-    except CorruptIndexError as error:
-        logger.warning(
-            "transaction_outcomes_not_stored",
-            partition=str(state.topic_id_partition),
-            offset=offset,
-            error=str(error),
-        )
-        return data
-    return encode_producers(
-        replace(each, committed=start not in aborted)
-        if (start := each.entry.current_txn_first_offset) in decided
-        else each
-        for each in producers
-    )
+    return with_outcomes(state, offset, data, partial(local_aborted_transactions, state))

@@ -68,6 +68,7 @@ class NodeEndpoint(TypedDict):
 
 class ProduceResponse(TypedDict):
     responses: Sequence[TopicResponse]
+    throttle_time: NotRequired[int]
     node_endpoints: NotRequired[Sequence[NodeEndpoint]]
 
 

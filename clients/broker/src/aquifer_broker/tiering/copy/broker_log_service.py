@@ -109,9 +109,6 @@ class BrokerLogs:
             if not hosted.is_leader:
                 # A lagging follower catches up with the rest through its fetches.
                 log_start_offset = min(log_start_offset, log.high_watermark)
-            if log.diskless.journal is not None:
-                # The manager deletes segments next, and a new copy must not look for them.
-                await log.diskless.journal.raise_start(min(log_start_offset, log.high_watermark))
             await log.increase_log_start_offset(log_start_offset, reason="remote retention")
         if highest_remote_offset is not None and log.tiering_enabled:
             # Remote data is below the last stable offset, so a higher value belongs to another

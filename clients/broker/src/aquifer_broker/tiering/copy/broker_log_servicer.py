@@ -70,6 +70,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             convert.tip_from_pb(request.topic_id_partition),
         )
         log = led.diskless_log(where)
+        await log.load()
         if not request.files:
             return pb.FindWalOffsetsResponse(files=map(str, sorted(log.references())[:_MAX_FILES]))
         found = log.offsets_in(set(map(WalFileId.parse, request.files)))

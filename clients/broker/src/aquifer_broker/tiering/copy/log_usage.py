@@ -6,9 +6,9 @@ from typing import Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 
+from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.settings import DisklessSettings
-from aquifer_broker.log.diskless.cache import SegmentCache
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.replication.partition import Partition
 
 _PAGE_LOGS: Final = 500
@@ -24,7 +24,7 @@ class LogUsages:
     def __init__(self, hosted: Callable[[], Iterable[Partition]]) -> None:
         self._hosted = hosted
         self._wal_limits: pb.WalLimits | None = None
-        self.cache: SegmentCache | None = None
+        self.cache: WalCache | None = None
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Takes the limits to report."""
@@ -37,15 +37,22 @@ class LogUsages:
     async def pages(self, topic: str) -> AsyncIterator[pb.ListLogUsageResponse]:
         """The logs of one topic, or of all. Other work runs between the pages, of which there is at least one."""
         logs = [each.log for each in self._hosted() if topic in ("", each.topic_id_partition.topic)]
+        cached_share = self._cached_share()
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
             for log in logs[start : start + _PAGE_LOGS]:
                 if log.is_online:
-                    self._add(page, log)
+                    self._add(page, log, cached_share)
             yield page
             await asyncio.sleep(0)
 
-    def _add(self, page: pb.ListLogUsageResponse, log: PartitionLog) -> None:
+    def _cached_share(self) -> float:
+        """The cache's files mix partitions, so they are divided by the sizes of the diskless segments."""
+        if self.cache is None or not self.cache.size_bytes:
+            return 0
+        return self.cache.size_bytes / max(1, sum(_wal_bytes(each.log) for each in self._hosted()))
+
+    def _add(self, page: pb.ListLogUsageResponse, log: Log, cached_share: float) -> None:
         where, config = log.topic_id_partition, log.config
         added = page.logs.add(
             topic_id=str(where.topic_id),
@@ -54,7 +61,7 @@ class LogUsages:
             local_log_start_offset=log.local_log_start_offset,
             log_end_offset=log.log_end_offset,
             highest_remote_offset=log.highest_offset_in_remote_storage,
-            disk_bytes=log.size_bytes,
+            disk_bytes=log.size_bytes + round(cached_share * _wal_bytes(log)),
             local_only_bytes=log.local_only_bytes if config.tiered else log.logical_bytes,
             segment_bytes=config.segment_bytes,
             segment_ms=config.segment_ms,
@@ -66,5 +73,7 @@ class LogUsages:
         if (wal := log.usage.wal()) is not None:
             used = added.wal
             used.start_offset, used.end_offset, used.size_bytes = wal
-        if self.cache is not None and (segments := log.diskless.segments):
-            added.disk_bytes += sum(map(self.cache.file_bytes_of, segments))
+
+
+def _wal_bytes(log: Log) -> int:
+    return sum(each.logical_bytes for each in log.diskless.segments)

@@ -13,7 +13,7 @@ from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from cachetools import LRUCache
 
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.tiering.restore.remote_part import fetch_producer_snapshot
 
 _SEGMENTS: Final = 4096
@@ -35,7 +35,7 @@ class SegmentOutcomes:
         await asyncio.gather(*self._reads.values(), return_exceptions=True)
 
     async def hidden(
-        self, log: PartitionLog, segment: RemoteLogSegmentMetadata
+        self, log: Log, segment: RemoteLogSegmentMetadata
     ) -> Sequence[AbortedTransaction]:
         """The transactions that are open at a segment's end, and either abort or reach a gap without a known outcome.
 

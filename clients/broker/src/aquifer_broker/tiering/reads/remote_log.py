@@ -17,7 +17,7 @@ from aquifer_core.segment import IsolationLevel
 from cachetools import LRUCache
 
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.tiering.manager.announcer import Announcer
@@ -174,9 +174,7 @@ class TieredRemoteLog:
             request.reader,
         )
 
-    async def offset_for_timestamp(
-        self, log: PartitionLog, timestamp_ms: int
-    ) -> TimestampAndOffset | None:
+    async def offset_for_timestamp(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
         """First remote record at or after a time, below the local log; None: look locally, at once.
 
         Retries if segments left the local log during the lookup, since neither search would cover them.
@@ -194,7 +192,7 @@ class TieredRemoteLog:
             if found is not None or log.local_log_start_offset == local_log_start_offset:
                 return found
 
-    async def max_timestamps(self, log: PartitionLog) -> Sequence[int]:
+    async def max_timestamps(self, log: Log) -> Sequence[int]:
         assert self._metadata is not None
         remote = await find_remote_part(self._metadata, log.topic_id_partition)
         timestamps = {
@@ -205,7 +203,7 @@ class TieredRemoteLog:
         }
         return sorted(timestamps, reverse=True)
 
-    def log_start_raised(self, log: PartitionLog, leader_epoch: int) -> None:
+    def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
@@ -250,7 +248,7 @@ async def _read_after_gap(request: RemoteReadRequest, empty: RecordBatch | None)
     )
 
 
-def _aborted(log: PartitionLog, start: int, read: ReadRecords) -> Sequence[AbortedTransaction]:
+def _aborted(log: Log, start: int, read: ReadRecords) -> Sequence[AbortedTransaction]:
     """Aborted transactions from remote segments and the local segments after them.
 
     The read may be of more than this part. A transaction that ended before the part is left out: a consumer

@@ -19,6 +19,7 @@ from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.awaited_logs import AwaitedLog
 from aquifer_broker.tiering.restore.remote_part import (
@@ -97,7 +98,7 @@ class LogRestoration:
 
     async def bootstrap_follower(
         self,
-        log: PartitionLog,
+        log: Log,
         *,
         offset: int,
         epoch: int,
@@ -168,7 +169,7 @@ class LogRestoration:
             epochs={str(epoch): start for epoch, start in log.leader_epochs.as_map().items()},
         )
 
-    def _is_lost(self, log: PartitionLog, offset: int) -> bool:
+    def _is_lost(self, log: Log, offset: int) -> bool:
         """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not its copy waits."""
         is_final = log.config.is_coordinated and not self._metadata.uses_metadata_topic
         return is_final or log.losses.gap_at(offset) is not None
@@ -184,9 +185,7 @@ class LogRestoration:
             return remote
         return replace(remote, recorded_start=log.log_start_offset)
 
-    async def _restart(
-        self, log: PartitionLog, remote: RemotePart, admit: Callable[[], None]
-    ) -> None:
+    async def _restart(self, log: Log, remote: RemotePart, admit: Callable[[], None]) -> None:
         last = remote.last
         epochs: Sequence[LeaderEpochEntry] = ()
         snapshot: bytes | None = None
@@ -220,7 +219,7 @@ class LogRestoration:
 
 
 async def _restart_after_loss(
-    log: PartitionLog, remote: RemotePart, end_offset: int, epoch: int, admit: Callable[[], None]
+    log: Log, remote: RemotePart, end_offset: int, epoch: int, admit: Callable[[], None]
 ) -> None:
     """Continues after a lost segment, whose last record was of `epoch`. Metadata supplies the leader epochs.
 

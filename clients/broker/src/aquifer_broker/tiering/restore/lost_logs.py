@@ -15,13 +15,14 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.awaited_logs import AwaitedLog
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration, continues
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_broker.tiering.restore.remote_part import RemotePart, find_remote_part
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T", AwaitedLog, Partition)
+T = TypeVar("T", AwaitedLog, Replica)
 
 _AT_ONCE: Final = 16
 _INTERVAL_S: Final = 60.0
@@ -140,7 +141,7 @@ class LostLogs:
             [each for each in awaited.logs() if self._is_ready(each)], self._restore_one
         )
         errors += await self._for_each(
-            [each for each in self._partitions.hosted() if _lacks_epochs(each)],
+            [each for each in self._partitions.replicas() if _lacks_epochs(each)],
             self._complete_one,
         )
         if errors:
@@ -169,7 +170,7 @@ class LostLogs:
             self._partitions.awaited.asked(awaited.topic_id_partition)
         self._lost.discard(awaited.topic_id_partition)
 
-    async def _complete_one(self, hosted: Partition) -> None:
+    async def _complete_one(self, hosted: Replica) -> None:
         await self._restoration.complete_leader_epochs(hosted.log)
         self._completed()
 

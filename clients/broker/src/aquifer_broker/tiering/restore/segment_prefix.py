@@ -25,7 +25,7 @@ from aquifer_core.producers.state import ProducerState
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import AppendedBatch
 from aquifer_broker.tiering.restore.remote_part import fetch_leader_epochs, fetch_producer_snapshot
 
@@ -47,7 +47,7 @@ class SegmentPrefix:
 
     async def restart(
         self,
-        log: PartitionLog,
+        log: Log,
         segment: RemoteLogSegmentMetadata,
         *,
         last_offset: int,

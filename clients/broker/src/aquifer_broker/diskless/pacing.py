@@ -1,0 +1,73 @@
+"""Asks a producer whose window fills up to hold back its next request until the open WAL file is about to close.
+
+Left alone, it would fill its window with the first few records after a response. All later ones would then miss the open file.
+"""
+
+from math import inf
+from typing import Final
+
+_MARGIN_S: Final = 0.02
+_FIRST_DELAY_S: Final = 0.02
+_DELAY_DECAY: Final = 0.9
+_LEAST_PAUSE_S: Final = 0.01
+# Clocks and timers are not exact.
+_EARLY_S: Final = 0.005
+_FIRST_REST_S: Final = 2.0
+# Pauses keep a window from filling, so they go on for this long after it last was full.
+_AFTER_STALL_S: Final = 30.0
+
+
+class ProducerPacing:
+    """One connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
+
+    Attributes:
+        ends_s: The end of the last pause.
+    """
+
+    __slots__ = (
+        "_delay_s",
+        "_is_draining",
+        "_is_silent",
+        "_rest_s",
+        "_rests_until_s",
+        "_stalled_s",
+        "ends_s",
+    )
+
+    def __init__(self) -> None:
+        self.ends_s = self._stalled_s = self._rests_until_s = -inf
+        # From the end of a pause until the records that were held back are in the file.
+        self._delay_s = _FIRST_DELAY_S
+        self._is_draining = False
+        # No request was on its way when the pause began.
+        self._is_silent = False
+        self._rest_s = _FIRST_REST_S
+
+    def pause_s(self, now_s: float, closes_s: float, *, is_stalled: bool) -> float:
+        """The pause for a response, which ends in time for a file; 0 if there is none."""
+        if is_stalled and now_s >= self._rests_until_s:
+            self._stalled_s = now_s
+        if not self.ends_s <= now_s < self._stalled_s + _AFTER_STALL_S:
+            return 0
+        pause_s = closes_s - self._delay_s - _MARGIN_S - now_s
+        self._delay_s *= _DELAY_DECAY
+        if not _LEAST_PAUSE_S <= pause_s < inf:
+            return 0
+        self.ends_s, self._is_draining, self._is_silent = now_s + pause_s, True, is_stalled
+        return pause_s
+
+    def note_request(self, now_s: float, interval_s: float, *, is_full: bool) -> None:
+        """A client that ignores its pauses is asked ever more rarely. More records may follow a full request."""
+        if now_s >= self.ends_s - _EARLY_S:
+            if self._is_draining:
+                self._is_draining = is_full
+                self._delay_s = max(self._delay_s, min(now_s - self.ends_s, interval_s))
+        elif self._is_silent:
+            self._rest_s *= 2
+            self.ends_s, self._is_draining = -inf, False
+            self.rest(now_s + self._rest_s)
+
+    def rest(self, until_s: float) -> None:
+        """Begins no pause before then, nor afterwards until the window is full again."""
+        self._rests_until_s = max(self._rests_until_s, until_s)
+        self._stalled_s = -inf

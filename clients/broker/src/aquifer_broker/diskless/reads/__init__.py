@@ -1,0 +1,1 @@
+"""Reads the records of diskless topics: from a cache of WAL bytes, or else from the store."""

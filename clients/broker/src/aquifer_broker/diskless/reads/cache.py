@@ -1,0 +1,268 @@
+"""One cache of WAL bytes for a broker, by file and range: the newest in memory, older ones on disk."""
+
+import itertools
+import os
+from bisect import bisect_left, bisect_right
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from operator import attrgetter
+from pathlib import Path
+from typing import Final
+
+import structlog
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.formats.batches.batch_layout import ATTRIBUTES_POSITION
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
+from aquifer_core.formats.log_dir.segment_files import LOG_SUFFIX, segment_file_name
+from aquifer_core.journal.placeholder import Coordinates
+
+from aquifer_broker.log.errors import TooManyOpenFilesError
+from aquifer_broker.log.segments.log_file import LogFile
+
+logger = structlog.get_logger(__name__)
+
+_MEMORY_BYTES: Final = 64 << 20
+_EXTENT_BYTES: Final = 512
+# Each takes about 300 bytes of memory while its bytes are on disk.
+_MAX_EXTENTS: Final = 1 << 19
+_MAX_FILE_BYTES: Final = 64 << 20
+_MIN_FILES: Final = 16
+_MAX_RESERVE_BYTES: Final = 1 << 30
+_MIN_FREE_INODES: Final = 1024
+_CHECK_EVERY_BYTES: Final = 256 << 10
+_START: Final = attrgetter("start")
+
+
+@dataclass(slots=True, eq=False)
+class _Extent:
+    """Adjacent batches of a WAL file. They are in `data`, or else at `position` of `spill`."""
+
+    file: WalFileId
+    start: int
+    end: int
+    data: memoryview | None
+    spill: LogFile | None = None
+    position: int = 0
+
+
+@dataclass(slots=True, eq=False)
+class _Spill:
+    """A file of extents, which is evicted whole."""
+
+    file: LogFile
+    extents: list[_Extent] = field(default_factory=list)
+    newest_epoch: int = -1
+
+
+class WalCache:
+    """Holds verified batches, is never synced, and evicts the oldest bytes.
+
+    The disk belongs to the logs. Of the space that they leave, the cache keeps a reserve free and takes at most half of the rest.
+
+    Attributes:
+        size_bytes: Of the files.
+    """
+
+    def __init__(self, directory: Path, capacity_bytes: int) -> None:
+        self.directory = directory
+        self.size_bytes = 0
+        self._capacity_bytes = self._limit_bytes = capacity_bytes
+        # By position. None lies within another, so the ends are in order too.
+        self._extents: dict[WalFileId, list[_Extent]] = {}
+        self._in_memory: deque[_Extent] = deque()
+        self._memory_bytes = 0
+        self._spills: deque[_Spill] = deque()
+        self._spilled_extents = 0
+        self._unchecked_bytes = 0
+        self._is_failing = False
+        self._serials = itertools.count()
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the disk had any space for the cache at the last `give_way`."""
+        return self._limit_bytes > 0
+
+    def put(self, file: WalFileId, start: int, data: Buffer) -> None:
+        """Takes whole batches, in place of the extents that hold them or that they cover."""
+        added = _Extent(file, start, start + len(data), memoryview(data))
+        extents = self._extents.setdefault(file, [])
+        first = last = bisect_left(extents, start, key=_START)
+        while first and extents[first - 1].end >= added.end:
+            first -= 1
+        while last < len(extents) and (
+            extents[last].end <= added.end or extents[last].start == start
+        ):
+            last += 1
+        extents[first:last] = [added]
+        self._in_memory.append(added)
+        self._memory_bytes += len(data) + _EXTENT_BYTES
+        if self._memory_bytes > _MEMORY_BYTES:
+            self._free_memory()
+
+    def has(self, file: WalFileId, position: int, size_bytes: int) -> bool:
+        """Whether a range is in memory or on disk."""
+        return self._extent_of(file, position, size_bytes) is not None
+
+    def find(self, file: WalFileId, position: int, size_bytes: int) -> memoryview | None:
+        """A range that is in memory."""
+        extent = self._extent_of(file, position, size_bytes)
+        if extent is None or extent.data is None:
+            return None
+        position -= extent.start
+        return extent.data[position : position + size_bytes]
+
+    async def load(self, stored: Coordinates) -> Buffer | None:
+        """A batch from memory, or verified from the disk."""
+        file, position, size_bytes, crc = stored
+        extent = self._extent_of(file, position, size_bytes)
+        if extent is None or extent.spill is None:
+            return self.find(file, position, size_bytes)
+        spill = extent.spill
+        with suppress(OSError, TooManyOpenFilesError):
+            data = await spill.read(extent.position + position - extent.start, size_bytes)
+            if len(data) == size_bytes and crc32c(memoryview(data)[ATTRIBUTES_POSITION:]) == crc:
+                return data
+        self._forget(extent)
+        return None
+
+    def on_log_grown(self, size_bytes: int) -> None:
+        """Gives way in step with appends, which may fill a small disk faster than a periodic check notices."""
+        self._unchecked_bytes += size_bytes
+        if self._spills and self._unchecked_bytes >= _CHECK_EVERY_BYTES:
+            self.give_way()
+
+    def give_way(self) -> None:
+        """Measures the free space, and evicts files until the cache is within its share of it."""
+        had_room, self._unchecked_bytes = self.has_room, 0
+        self._limit_bytes = min(self._capacity_bytes, self._share_of_disk())
+        self._shrink_to(self._limit_bytes)
+        if had_room and not self.has_room:
+            logger.warning(
+                "diskless_cache_without_space",
+                path=str(self.directory),
+                remedy="free space in this log dir; until then records are read from the store",
+            )
+
+    def retain(self, oldest_epoch: int, floor: int) -> None:
+        """Evicts WAL files of earlier epochs. Those above the floor stay in memory, since they can still be committed.
+
+        Also closes all descriptors, so that files which were deleted from outside free their space.
+        """
+        for spill in tuple(self._spills):
+            if spill.newest_epoch < oldest_epoch:
+                self._evict(spill)
+            spill.file.close()
+        while self._in_memory and self._in_memory[0].file.epoch < min(oldest_epoch, floor + 1):
+            self._forget(self._take_oldest()[0])
+
+    def move_to(self, directory: Path) -> None:
+        """Gives up the files, and writes new ones elsewhere."""
+        self._shrink_to(-1)
+        self.directory = directory
+
+    def _extent_of(self, file: WalFileId, position: int, size_bytes: int) -> _Extent | None:
+        if (extents := self._extents.get(file)) is None:
+            return None
+        extent = extents[0]
+        if len(extents) > 1:
+            extent = extents[bisect_right(extents, position, 1, key=_START) - 1]
+        return extent if extent.start <= position <= extent.end - size_bytes else None
+
+    def _take_oldest(self) -> tuple[_Extent, memoryview]:
+        extent = self._in_memory.popleft()
+        data = extent.data
+        assert data is not None
+        self._memory_bytes -= len(data) + _EXTENT_BYTES
+        return extent, data
+
+    def _free_memory(self) -> None:
+        """Frees a little more than it must, so that small extents share a write. The newest waits for its readers."""
+        self.give_way()
+        most_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
+        while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
+            taken = [self._take_oldest()]
+            size_bytes = len(taken[0][1])
+            while self._in_memory and size_bytes < min(most_bytes, _MEMORY_BYTES // 64):
+                taken.append(self._take_oldest())
+                size_bytes += len(taken[-1][1])
+            if self._try_disk(taken, size_bytes, most_bytes):
+                continue
+            if not self._in_memory:
+                newest, data = taken.pop()
+                self._in_memory.append(newest)
+                self._memory_bytes += len(data) + _EXTENT_BYTES
+            for extent, _ in taken:
+                self._forget(extent)
+            if len(self._in_memory) == 1:
+                return
+
+    def _try_disk(
+        self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, most_bytes: int
+    ) -> bool:
+        """After a disk error the files are deleted, leaving the space to the logs."""
+        if size_bytes > self._limit_bytes:
+            return False
+        self._shrink_to(self._limit_bytes - size_bytes)
+        try:
+            spill = self._spill_to_extend(most_bytes)
+            position = spill.file.append([data for _, data in taken], size_bytes)
+        except (OSError, TooManyOpenFilesError) as error:
+            if not self._is_failing:
+                logger.error("diskless_cache_failed", path=str(self.directory), error=str(error))
+            self._is_failing = True
+            self._shrink_to(-1)
+            return False
+        for extent, data in taken:
+            extent.data, extent.spill, extent.position = None, spill.file, position
+            spill.extents.append(extent)
+            spill.newest_epoch = max(spill.newest_epoch, extent.file.epoch)
+            position += len(data)
+        self._is_failing = False
+        self.size_bytes += size_bytes
+        self._spilled_extents += len(taken)
+        return True
+
+    def _spill_to_extend(self, most_bytes: int) -> _Spill:
+        """Files are evicted whole, so each must be a small part of the cache."""
+        if self._spills:
+            last = self._spills[-1]
+            if last.file.size_bytes < most_bytes and last.file.path.exists():
+                return last
+        self.directory.mkdir(exist_ok=True)
+        path = self.directory / segment_file_name(next(self._serials), LOG_SUFFIX)
+        self._spills.append(_Spill(LogFile(path, create=True)))
+        return self._spills[-1]
+
+    def _share_of_disk(self) -> int:
+        try:
+            disk = os.statvfs(self.directory.parent)
+        except OSError:
+            return 0
+        # A file system without a fixed number of inodes reports none.
+        if disk.f_files and disk.f_favail < min(_MIN_FREE_INODES, disk.f_files // 4):
+            return 0
+        reserve_bytes = min(_MAX_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 4)
+        return max(0, disk.f_bavail * disk.f_frsize + self.size_bytes - reserve_bytes) // 2
+
+    def _shrink_to(self, size_bytes: int) -> None:
+        while self._spills and (
+            self.size_bytes > size_bytes or self._spilled_extents > _MAX_EXTENTS
+        ):
+            self._evict(self._spills[0])
+
+    def _evict(self, spill: _Spill) -> None:
+        self._spills.remove(spill)
+        self.size_bytes -= spill.file.size_bytes
+        self._spilled_extents -= len(spill.extents)
+        for extent in spill.extents:
+            self._forget(extent)
+        spill.file.close()
+        with suppress(OSError):
+            spill.file.path.unlink()
+
+    def _forget(self, extent: _Extent) -> None:
+        if extent in (extents := self._extents.get(extent.file, [])):
+            extents.remove(extent)
+            if not extents:
+                del self._extents[extent.file]

@@ -1,0 +1,103 @@
+"""Periodic work on diskless segments: rolls by time, and frees the memory of those that are not needed."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+import structlog
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.errors import AquiferError
+from aquifer_core.ports import Clock
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.reads.cache import WalCache
+from aquifer_broker.log.base import Log
+from aquifer_broker.log.diskless.batches import WalBatches
+from aquifer_broker.log.tail.log import Tail
+
+logger = structlog.get_logger(__name__)
+
+# An iteration of the event loop costs more than the check of a log.
+_LOGS_PER_TURN: Final = 256
+# 200 MB.
+_MAX_ROLLED_BATCHES: Final = 4_000_000
+_IN_USE_MS: Final = 60_000
+# Its multiples spread evenly, for any number of partitions.
+_GOLDEN_RATIO: Final = 0.618034
+
+
+class SegmentUpkeep:
+    """For all logs of a broker."""
+
+    def __init__(self, segment_ms: int, view: ClusterView, cache: WalCache, clock: Clock) -> None:
+        self._segment_ms = segment_ms
+        self._view = view
+        self._cache = cache
+        self._clock = clock
+
+    async def run(self, logs: Sequence[Log]) -> int:
+        """Returns the oldest WAL epoch that the logs refer to."""
+        oldest_epoch, rolled_batches = LONG_MAX, 0
+        for start in range(0, len(logs), _LOGS_PER_TURN):
+            now_ms = self._clock.now_ms()
+            for log in logs[start : start + _LOGS_PER_TURN]:
+                try:
+                    await self._maintain(log, now_ms)
+                except AquiferError as error:
+                    partition = str(log.topic_id_partition)
+                    logger.warning("log_maintenance_failed", partition=partition, error=str(error))
+                for each in log.diskless.segments:
+                    oldest_epoch = min(oldest_epoch, each.oldest_epoch)
+                if isinstance(log, Tail) and log.segment_count > 1:
+                    rolled_batches += await _limit(
+                        log, _MAX_ROLLED_BATCHES - rolled_batches, now_ms
+                    )
+            await asyncio.sleep(0)
+        return oldest_epoch
+
+    async def _maintain(self, log: Log, now_ms: int) -> None:
+        """Drops released segments unless their records are cached."""
+        diskless, active_offset = log.diskless, log.active_base_offset
+        diskless.raise_floor(self._view.wal_floor)
+        limit_ms = self._segment_ms if active_offset else _first_limit_ms(log, self._segment_ms)
+        age_ms, floor = min(limit_ms, log.config.segment_ms), diskless.floor
+        has_obsolete = False
+        for each in tuple(diskless.segments):
+            if each.offsets[0] == active_offset:
+                # A new home's segment is young, but its batches need not be.
+                if each.started_ms <= now_ms - age_ms or (
+                    isinstance(log, Tail) and each.predates(floor - age_ms, now_ms - age_ms)
+                ):
+                    await log.roll_active()
+            elif each.end_offset <= diskless.released_offset and each.newest_epoch <= floor:
+                if not self._is_cached(each):
+                    log.serve_remotely_below(each.end_offset)
+                has_obsolete = True
+        if has_obsolete:
+            await log.apply_local_retention()
+
+    def _is_cached(self, segment: WalBatches) -> bool:
+        """The cache evicts the oldest bytes first. A read that misses later ones turns to remote storage."""
+        first = next(segment.stored(range(len(segment.files))), None)
+        return first is not None and self._cache.has(*first[1][:3])
+
+
+def _first_limit_ms(log: Log, limit_ms: int) -> int:
+    """Up to half less. A topic's partitions would otherwise always roll, and be tiered, in the same second."""
+    return limit_ms - int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * limit_ms / 2)
+
+
+async def _limit(tail: Tail, room_batches: int, now_ms: int) -> int:
+    """Keeps a tail's newest rolled segments that fit, and returns their batches. Tiering normally keeps them few."""
+    kept = 0
+    for each in tail.diskless.all[-2::-1]:
+        is_needed = each.has_fillers or each.is_folded or each.started_ms > now_ms - _IN_USE_MS
+        if is_needed or kept + len(each.files) <= room_batches:
+            kept += len(each.files)
+        elif each.end_offset > tail.diskless.released_offset:
+            tail.fold(each)
+        else:
+            tail.serve_remotely_below(each.end_offset)
+            await tail.apply_local_retention()
+            break
+    return kept

@@ -1,0 +1,374 @@
+"""What handlers, transactions and tiering need of a partition's records, wherever those are kept."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+
+import structlog
+from aquifer_core.errors import OffsetOutOfRangeError
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.ports import Clock
+from aquifer_core.producers.entry import ProducerEntry
+from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.segment import LogSegmentData
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.records import WalRecords
+from aquifer_broker.log.losses import Losses
+from aquifer_broker.log.usage import Usage
+from aquifer_broker.log.values import (
+    ActiveProducer,
+    FetchIsolation,
+    LogOffsets,
+    LogRead,
+    TimestampAndOffset,
+)
+from aquifer_broker.log.waiters import LogWaiters
+
+logger = structlog.get_logger(__name__)
+
+
+def always() -> None:
+    """Admits every change."""
+
+
+class Log(ABC):
+    """A `PartitionLog` on disk, or the `Tail` of a coordinated partition. It lives in the event loop's thread.
+
+    Attributes:
+        acknowledged_end: How far it must get to hold what this broker has acknowledged to producers. Only a tail can be short of it.
+    """
+
+    def __init__(self, state: BaseState, clock: Clock, diskless: WalRecords, usage: Usage) -> None:
+        self.diskless = diskless
+        self.usage = usage
+        self.losses = Losses()
+        self.waiters = LogWaiters()
+        self.acknowledged_end = 0
+        self._state = state
+        self._clock = clock
+
+    @property
+    def topic_id_partition(self) -> TopicIdPartition:
+        return self._state.topic_id_partition
+
+    @property
+    def config(self) -> LogConfig:
+        """The effective configuration."""
+        return self._state.config
+
+    @property
+    def offsets(self) -> LogOffsets:
+        """All offsets at this moment."""
+        return self._state.offsets()
+
+    @property
+    def log_start_offset(self) -> int:
+        """First offset of the log, remote part included."""
+        return self._state.log_start_offset
+
+    @property
+    def local_log_start_offset(self) -> int:
+        """First offset on the local disk; the log start when the topic is not tiered."""
+        return self._state.local_log_start_offset
+
+    @property
+    def high_watermark(self) -> int:
+        """Offset after the last record that consumers see."""
+        return self._state.high_watermark
+
+    @property
+    def last_stable_offset(self) -> int:
+        """Offset up to which every transaction is decided."""
+        return self._state.last_stable_offset
+
+    @property
+    def log_end_offset(self) -> int:
+        """Offset of the next record."""
+        return self._state.log_end_offset
+
+    @property
+    def highest_offset_in_remote_storage(self) -> int:
+        """-1: none known."""
+        return self._state.highest_offset_in_remote_storage
+
+    @property
+    def tiering_enabled(self) -> bool:
+        """Whether the topic is tiered."""
+        return self._state.config.tiered
+
+    @property
+    def leader_epochs(self) -> LeaderEpochCache:
+        """The leader epochs; read-only, use `assign_epoch_start` to change them."""
+        return self._state.leader_epochs
+
+    @property
+    def latest_epoch(self) -> int | None:
+        """The highest leader epoch known."""
+        latest = self._state.leader_epochs.latest
+        return None if latest is None else latest.epoch
+
+    @property
+    def last_record_epoch(self) -> int | None:
+        """The leader epoch of the last record, local or remote; None if it is unknown."""
+        return self._state.leader_epochs.epoch_for_offset(self._state.log_end_offset - 1)
+
+    def upper_bound(self, isolation: FetchIsolation) -> int:
+        """The exclusive upper offset bound of a read with this isolation."""
+        return self._state.upper_bound(isolation)
+
+    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
+        """(epoch, end offset) for OffsetForLeaderEpoch; (-1, -1) when unknown."""
+        return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
+
+    def producer(self, producer_id: int) -> ProducerEntry | None:
+        """The live state of a producer; do not modify it."""
+        return self._state.producers.get(producer_id)
+
+    def active_producers(self) -> Sequence[ActiveProducer]:
+        """For DescribeProducers."""
+        return [
+            ActiveProducer(
+                producer_id=entry.producer_id,
+                producer_epoch=entry.epoch,
+                last_sequence=entry.last_sequence,
+                last_timestamp_ms=entry.last_timestamp_ms,
+                coordinator_epoch=entry.coordinator_epoch,
+                current_txn_start_offset=(
+                    -1 if entry.txn_first_offset is None else entry.txn_first_offset
+                ),
+            )
+            for entry in self._state.producers.entries()
+        ]
+
+    def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Calls back in the loop after every move of end offset, high watermark or last stable
+        offset; returns an unsubscribe function.
+        """
+        return self.waiters.subscribe(callback)
+
+    async def wait_for_data(
+        self, offset: int, isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK
+    ) -> None:
+        """Returns once a record at `offset` is readable. Use with `asyncio.timeout`."""
+        await self.waiters.wait_until(lambda: self._state.upper_bound(isolation) > offset)
+
+    def update_highest_offset_in_remote_storage(self, offset: int) -> None:
+        """Records the highest copied offset; never decreases."""
+        state = self._state
+        state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
+
+    def serve_remotely_below(self, offset: int) -> None:
+        """Raises the local log start to a released offset, because WAL files below it may be gone."""
+        if offset > self._state.first_local_offset:
+            self._state.first_local_offset = offset
+            self.waiters.wake()
+
+    def begin_epoch(self, epoch: int) -> None:
+        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or a flush makes that durable.
+
+        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from their headers.
+        """
+        if self.latest_epoch is None or self.latest_epoch < epoch:
+            self._state.leader_epochs.assign(epoch, self._state.log_end_offset)
+            self._epochs_changed()
+
+    def remove_expired_producers(self, expiration_ms: int) -> int:
+        """Remove producers that have been inactive too long; return the count."""
+        return self._state.producers.remove_expired(expiry_time_ms(self._clock), expiration_ms)
+
+    @property
+    def lacks_leader_epochs(self) -> bool:
+        """Whether the epochs of the remote part are unknown because the checkpoint was lost.
+
+        Until they are restored, remote segments must not be checked against the lineage.
+        """
+        return False
+
+    def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
+        """All that is readable from an offset on, if it fits and is in memory, as it is for a reader that keeps up."""
+        return self.diskless.read_now(offset, max_bytes, isolation)
+
+    async def catch_up(self) -> None:
+        """Returns once a leader's log has every record that was acknowledged before the call.
+
+        Raises:
+            UnavailableError: It cannot be sure of that.
+        """
+        return
+
+    async def await_acknowledged(self) -> None:
+        """Waits, but only briefly, until the high watermark has reached `acknowledged_end`."""
+        return
+
+    def copyable_segments(
+        self, from_offset: int = 0, limit: int | None = None
+    ) -> Sequence[RolledSegment]:
+        """Like `rolled_segments`, but only those that a power cut would not change."""
+        return self.rolled_segments(from_offset, limit)
+
+    def update_config(self, config: LogConfig) -> None:
+        """Takes effect at once."""
+        self._state.config = config
+
+    async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
+        """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.
+
+        Local segments wholly below it are deleted by the next retention pass.
+
+        Raises:
+            OffsetOutOfRangeError: above the high watermark.
+        """
+        return self.move_log_start(offset, reason)
+
+    def move_log_start(self, offset: int, reason: str) -> bool:
+        """As `increase_log_start_offset`, on this broker alone."""
+        state = self._state
+        if offset > state.high_watermark:
+            raise OffsetOutOfRangeError(
+                f"log start offset {offset} of {state.topic_id_partition} is above the high watermark {state.high_watermark}"
+            )
+        if offset <= state.log_start_offset:
+            return False
+        logger.info(
+            "log_start_offset_raised",
+            partition=str(state.topic_id_partition),
+            before=state.log_start_offset,
+            after=offset,
+            reason=reason,
+        )
+        self._advance_log_start(offset)
+        self.waiters.wake()
+        return True
+
+    @property
+    @abstractmethod
+    def is_online(self) -> bool:
+        """Whether the log exists, and any log dir that it needs works."""
+
+    @property
+    @abstractmethod
+    def size_bytes(self) -> int:
+        """Bytes of all `.log` files."""
+
+    @property
+    @abstractmethod
+    def logical_bytes(self) -> int:
+        """Bytes of the local batches as consumers receive them."""
+
+    @property
+    @abstractmethod
+    def local_only_bytes(self) -> int:
+        """Bytes of the segments that are not known to be remote, the active one included."""
+
+    @property
+    @abstractmethod
+    def segment_count(self) -> int:
+        """Number of local segments, the active one included."""
+
+    @property
+    @abstractmethod
+    def active_base_offset(self) -> int:
+        """Base offset of the active segment."""
+
+    @abstractmethod
+    def size_between(self, start_offset: int, end_offset: int) -> int:
+        """Bytes of the local batches from one offset up to another, exclusive."""
+
+    @abstractmethod
+    def rolled_between(self, start_offset: int, end_offset: int) -> bool:
+        """Whether a segment starts at or after one offset and below another."""
+
+    @abstractmethod
+    async def read(
+        self,
+        fetch_offset: int,
+        max_bytes: int,
+        *,
+        min_one_batch: bool = True,
+        isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
+    ) -> LogRead:
+        """Bytes from the batch holding `fetch_offset`, of one segment, never past the bound of the isolation.
+
+        Only LOG_END returns placeholders. Other reads materialise them, and raise `UnavailableError` if they cannot.
+        They also start after empty batches, unless no records follow.
+
+        Raises:
+            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is remote when
+                log_start_offset <= fetch_offset < local_log_start_offset.
+        """
+
+    @abstractmethod
+    async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
+        """First record of the local log at or after a timestamp, if any."""
+
+    @abstractmethod
+    async def max_timestamp(self) -> TimestampAndOffset | None:
+        """The record with the largest timestamp of the local log; None: there is none."""
+
+    @abstractmethod
+    def aborted_transactions(
+        self, fetch_offset: int, upper_bound: int
+    ) -> Sequence[AbortedTransaction]:
+        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
+
+        Raises:
+            CorruptIndexError: A transaction index is corrupt.
+        """
+
+    @abstractmethod
+    def rolled_segments(
+        self, from_offset: int = 0, limit: int | None = None
+    ) -> Sequence[RolledSegment]:
+        """From the segment holding `from_offset` on, without the active one; at most `limit`."""
+
+    @abstractmethod
+    def segment_data(self, base_offset: int) -> AbstractAsyncContextManager[LogSegmentData]:
+        """`async with` the parts of a rolled segment; they stay readable inside.
+
+        Raises:
+            RemoteResourceNotFoundError: no such rolled segment.
+        """
+
+    @abstractmethod
+    async def restart_from_remote(
+        self,
+        offset: int,
+        *,
+        log_start_offset: int,
+        epochs: Iterable[LeaderEpochEntry],
+        producer_snapshot: bytes | None,
+        admit: Callable[[], None] = always,
+    ) -> None:
+        """Empties the log and continues it at an offset, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
+
+        Raises:
+            CorruptIndexError: The snapshot is corrupt; nothing was changed.
+        """
+
+    @abstractmethod
+    async def roll_active(self) -> int:
+        """Closes the active segment unless it is empty; returns the active segment's base offset."""
+
+    @abstractmethod
+    def preview_retention(self) -> RetentionPreview:
+        """What retention would delete permanently if expiration were not paused."""
+
+    @abstractmethod
+    async def apply_local_retention(self) -> int:
+        """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
+
+    def _advance_log_start(self, offset: int) -> None:
+        state = self._state
+        state.log_start_offset = offset
+        state.first_local_offset = max(state.first_local_offset, offset)
+        state.producers.truncate_start(offset)
+        if state.leader_epochs.truncate_from_start(offset):
+            self._epochs_changed()
+
+    def _epochs_changed(self) -> None:
+        return

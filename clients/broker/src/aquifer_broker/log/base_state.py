@@ -1,0 +1,79 @@
+"""The state that every kind of log has."""
+
+from dataclasses import dataclass
+
+from aquifer_core.errors import OffsetOutOfRangeError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache
+from aquifer_core.producers.state import ProducerState
+
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.values import FetchIsolation, LogOffsets
+
+
+@dataclass(slots=True, kw_only=True)
+class BaseState:
+    """Changed only in the event loop's thread.
+
+    Attributes:
+        log_start_offset: Assigned only by the log itself, like `first_local_offset`.
+        first_local_offset: Where the local part starts; counts only when the topic is tiered.
+        highest_offset_in_remote_storage: -1: none known.
+        wal_floor: Placeholders of this WAL epoch and earlier ones are refused.
+        wal_released_offset: Batches below it no longer need their WAL files.
+    """
+
+    topic_id_partition: TopicIdPartition
+    config: LogConfig
+    producers: ProducerState
+    leader_epochs: LeaderEpochCache
+    log_start_offset: int = 0
+    first_local_offset: int = 0
+    log_end_offset: int = 0
+    high_watermark: int = 0
+    highest_offset_in_remote_storage: int = -1
+    wal_floor: int = -1
+    wal_released_offset: int = 0
+
+    @property
+    def local_log_start_offset(self) -> int:
+        """First offset of the local log; the log start when the topic is not tiered."""
+        if self.first_local_offset > self.log_start_offset and self.config.tiered:
+            return self.first_local_offset
+        return self.log_start_offset
+
+    @property
+    def last_stable_offset(self) -> int:
+        """The offset below which every transaction is decided; at most the high watermark."""
+        unstable = self.producers.first_unstable_offset
+        if unstable is None:
+            return self.high_watermark
+        return min(self.high_watermark, max(unstable, self.log_start_offset))
+
+    def upper_bound(self, isolation: FetchIsolation) -> int:
+        """Offset, exclusive, that a read may not pass."""
+        if isolation is FetchIsolation.HIGH_WATERMARK:
+            return self.high_watermark
+        if isolation is FetchIsolation.LOG_END:
+            return self.log_end_offset
+        return self.last_stable_offset
+
+    def offsets(self) -> LogOffsets:
+        """All offsets at this moment."""
+        return LogOffsets(
+            self.log_start_offset,
+            self.local_log_start_offset,
+            self.high_watermark,
+            self.last_stable_offset,
+            self.log_end_offset,
+            self.highest_offset_in_remote_storage,
+        )
+
+    def check_local(self, offset: int) -> None:
+        """Raises `OffsetOutOfRangeError` unless a read may begin at an offset."""
+        start, end = self.local_log_start_offset, self.log_end_offset
+        if not start <= offset <= end:
+            raise OffsetOutOfRangeError(
+                f"offset {offset} of {self.topic_id_partition} is outside the local log {start}..{end}",
+                metadata={"offset": str(offset), "start": str(start), "end": str(end)},
+            )

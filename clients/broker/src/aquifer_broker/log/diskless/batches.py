@@ -1,0 +1,182 @@
+"""Where the batches of one segment are stored, and the header fields that their commits gave them."""
+
+import copy
+import struct
+from array import array
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate, pairwise
+from typing import Final, Self
+
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.filler import filler
+from aquifer_core.formats.batches.record_batch import (
+    LOG_OVERHEAD_BYTES,
+    RecordBatch,
+    patch_max_timestamp_and_type,
+)
+from aquifer_core.journal.placeholder import Coordinates
+
+PLACE: Final = struct.Struct(">IIii?")
+"""A batch's position and CRC, its last offset delta and leader epoch, and whether it has the log's append time."""
+LENGTH_AND_CRC: Final = struct.Struct(">8xi5xI")
+"""The header fields that tell a stored batch from another."""
+_POSITION_AND_CRC: Final = struct.Struct(">II")
+# Base offset, length and leader epoch, which are outside the CRC.
+_HEAD: Final = struct.Struct(">qii")
+
+Find = Callable[[WalFileId, int, int], Buffer | None]
+"""The bytes at a position and of a size in a WAL file, if they are at hand."""
+
+
+class WalBatches:
+    """Takes 49 bytes per batch, and also holds the control batches. Batches are numbered from 0. It only grows.
+
+    Attributes:
+        offsets: Base offset of each batch, then the end offset.
+        logical_positions: Position of each batch once materialised, then the total size.
+        files: WAL file of each batch; None for a control batch, and for one that is given up.
+        oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there are none.
+        started_ms: When the first batch was added, or a later time after a restart.
+    """
+
+    def __init__(self, base_offset: int, started_ms: int) -> None:
+        self.started_ms = started_ms
+        self.offsets = array("q", [base_offset])
+        self.logical_positions = array("q", [0])
+        self.max_timestamps = array("q")
+        self.files: list[WalFileId | None] = []
+        self.oldest_epoch, self.newest_epoch = LONG_MAX, -1
+        self._places = bytearray()
+        self._control = bytearray()
+
+    @property
+    def base_offset(self) -> int:
+        """Offset of the first batch."""
+        return self.offsets[0]
+
+    @property
+    def end_offset(self) -> int:
+        """Offset after the last batch."""
+        return self.offsets[-1]
+
+    @property
+    def logical_bytes(self) -> int:
+        """Size of all batches as consumers receive them."""
+        return self.logical_positions[-1]
+
+    def check(self) -> None:
+        """Raises `CorruptRecordError` unless every batch is known."""
+
+    def add_stored(
+        self, end_offset: int, max_timestamp_ms: int, size_bytes: int, file: WalFileId, place: bytes
+    ) -> None:
+        """Records a batch of a WAL file. `place` is packed with `PLACE`."""
+        self.files.append(file)
+        self._places += place
+        self.offsets.append(end_offset)
+        self.max_timestamps.append(max_timestamp_ms)
+        self.logical_positions.append(self.logical_positions[-1] + size_bytes)
+        if (epoch := file[0]) != self.newest_epoch:
+            self.oldest_epoch = min(self.oldest_epoch, epoch)
+            self.newest_epoch = max(self.newest_epoch, epoch)
+
+    def add_control(self, batch: RecordBatch) -> None:
+        """Records a batch that no WAL file holds. It has its offsets."""
+        self.files.append(None)
+        self._places += self._keep(batch)
+        self.offsets.append(batch.next_offset)
+        self.max_timestamps.append(batch.max_timestamp_ms)
+        self.logical_positions.append(self.logical_positions[-1] + batch.size_bytes)
+
+    def without(self, numbers: Iterable[int]) -> Self:
+        """A replacement in which fillers stand for these batches."""
+        other = copy.copy(self)
+        other.files, other.max_timestamps = self.files[:], self.max_timestamps[:]
+        other._places = self._places[:]
+        sizes = [end - start for start, end in pairwise(self.logical_positions)]
+        for number in numbers:
+            at = number * PLACE.size
+            batch = filler(self.offsets_of(number), PLACE.unpack_from(self._places, at)[3])
+            other._places[at : at + PLACE.size] = other._keep(batch)
+            other.files[number], sizes[number] = None, batch.size_bytes
+            other.max_timestamps[number] = batch.max_timestamp_ms
+        other.logical_positions = array("q", accumulate(sizes, initial=0))
+        return other
+
+    def predates(self, wal_epoch: int, time_ms: int) -> bool:
+        """Whether the first batch is from that WAL epoch or, if it is a marker, that time, or earlier."""
+        if not self.files:
+            return False
+        first = self.files[0]
+        return self.max_timestamps[0] <= time_ms if first is None else first.epoch <= wal_epoch
+
+    def number_of(self, offset: int) -> int:
+        """The batch that holds an offset; 0 below the segment, the batch count beyond it."""
+        return bisect_right(self.offsets, offset, 1) - 1
+
+    def offsets_of(self, number: int) -> range:
+        """The offsets of one batch."""
+        end_offset = self.offsets[number + 1]
+        delta = PLACE.unpack_from(self._places, number * PLACE.size)[2]
+        return range(end_offset - 1 - delta, end_offset)
+
+    def append_time_of(self, number: int) -> int:
+        """The log's append time of a batch; -1 if it has its producer's timestamps."""
+        is_stamped = PLACE.unpack_from(self._places, number * PLACE.size)[4]
+        return self.max_timestamps[number] if is_stamped else -1
+
+    def size_of(self, batches: range) -> int:
+        """Logical bytes of consecutive batches."""
+        return self.logical_positions[batches.stop] - self.logical_positions[batches.start]
+
+    def limited(self, batches: range, max_bytes: int) -> range:
+        """The leading batches that fit into a logical size, but at least one."""
+        limit = self.logical_positions[batches.start] + max_bytes
+        return batches[: max(1, bisect_right(self.logical_positions, limit) - 1 - batches.start)]
+
+    def stored(self, batches: range) -> Iterator[tuple[int, Coordinates]]:
+        """The number and coordinates of each batch that is in a WAL file."""
+        files, places, positions = self.files, self._places, self.logical_positions
+        for number in batches:
+            if (file := files[number]) is not None:
+                position, crc = _POSITION_AND_CRC.unpack_from(places, number * PLACE.size)
+                size_bytes = positions[number + 1] - positions[number]
+                yield number, Coordinates(file, position, size_bytes, crc)
+
+    def search(self, wanted: Coordinates) -> int | None:
+        """The number of the batch with these coordinates. The latest ones are found first."""
+        place, end = _POSITION_AND_CRC.pack(wanted.position, wanted.crc), len(self._places)
+        while (start := self._places.rfind(place, 0, end)) >= 0:
+            number, rest = divmod(start, PLACE.size)
+            if not rest and self.files[number] == wanted.file:
+                return number
+            end = start + len(place) - 1
+        return None
+
+    def materialise(self, batches: range, find: Find) -> bytes:
+        """The batches as a classic log would hold them, up to the first that `find` lacks or has other bytes for."""
+        files, places, positions = self.files, self._places, self.logical_positions
+        pieces: list[Buffer] = []
+        for number in batches:
+            position, crc, delta, epoch, is_stamped = PLACE.unpack_from(places, number * PLACE.size)
+            size_bytes = positions[number + 1] - positions[number]
+            if (file := files[number]) is None:
+                pieces.append(self._control[position : position + size_bytes])
+                continue
+            stored, length = find(file, position, size_bytes), size_bytes - LOG_OVERHEAD_BYTES
+            if stored is None or LENGTH_AND_CRC.unpack_from(stored) != (length, crc):
+                break
+            if is_stamped:
+                stored = bytearray(stored)
+                patch_max_timestamp_and_type(stored, 0, self.max_timestamps[number])
+            base_offset = self.offsets[number + 1] - 1 - delta
+            pieces += _HEAD.pack(base_offset, length, epoch), stored[_HEAD.size :]
+        return b"".join(pieces)
+
+    def _keep(self, batch: RecordBatch) -> bytes:
+        position = len(self._control)
+        self._control += batch.data
+        return PLACE.pack(position, 0, batch.last_offset_delta, batch.partition_leader_epoch, False)

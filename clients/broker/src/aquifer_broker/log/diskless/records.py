@@ -1,0 +1,187 @@
+"""The records of a log that are in WAL files: references to the files, their release, and reads."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Container, Iterable, Sequence
+from typing import NamedTuple, Protocol
+
+from aquifer_core.cluster_metadata.gaps import merged
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.errors import ErrorReason, UnavailableError
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.diskless.batches import WalBatches
+from aquifer_broker.log.values import FetchIsolation, LogRead
+
+Located = tuple[WalBatches, range]
+
+
+class Missing(NamedTuple):
+    """A read reaches bytes that are not cached, after `cached_bytes` that are."""
+
+    download: asyncio.Future[None]
+    cached_bytes: int
+
+
+class RecordSource(Protocol):
+    """Materialises the committed batches of one log."""
+
+    def from_memory(self, segment: WalBatches, batches: range) -> bytes:
+        """The leading batches that need neither the disk nor the store."""
+
+    def prepare(self, segment: WalBatches, batches: range) -> Missing | None:
+        """Starts a download if a batch is not cached."""
+
+    async def read(self, segment: WalBatches, batches: range) -> bytes:
+        """One or more leading batches of a range.
+
+        Raises:
+            OffsetOutOfRangeError: They have left the local log.
+            UnavailableError: They cannot be read now.
+        """
+
+
+class WalRecords(ABC):
+    """Every log has this part, whatever the topic's current mode.
+
+    Attributes:
+        source: Set when the partition is hosted by a broker with access to WAL files.
+        recorded_start: The log start offset that the metadata service is known to have.
+    """
+
+    def __init__(self, state: BaseState) -> None:
+        self.source: RecordSource | None = None
+        self.recorded_start = 0
+        self._state = state
+
+    @property
+    @abstractmethod
+    def segments(self) -> Collection[WalBatches]:
+        """The segments with such records, oldest first."""
+
+    @property
+    @abstractmethod
+    def history_start(self) -> int:
+        """Offset of the first batch that this broker knows, readable or not."""
+
+    @abstractmethod
+    def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
+        """The batches of one such segment that a consumer may read from an offset on."""
+
+    @abstractmethod
+    def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
+        """The aborted transactions that a read of local batches must carry."""
+
+    @abstractmethod
+    def _end_of(self, segment: WalBatches) -> int:
+        """Where the next segment begins, or the log ends."""
+
+    @abstractmethod
+    def _replace(self, segment: WalBatches, lost: Iterable[int]) -> None:
+        """Puts `segment.without(lost)` in its place, if it is still there."""
+
+    @property
+    def floor(self) -> int:
+        """Files of this WAL epoch and earlier ones are refused."""
+        return self._state.wal_floor
+
+    @property
+    def released_offset(self) -> int:
+        """Records below it are proven to be tiered or deleted."""
+        return self._state.wal_released_offset
+
+    def raise_floor(self, floor: int) -> None:
+        """A lower value changes nothing."""
+        self._state.wal_floor = max(self._state.wal_floor, floor)
+
+    def release(self, offset: int) -> None:
+        """Gives up the WAL files of committed records below an offset."""
+        state = self._state
+        state.wal_released_offset = max(self.released_offset, min(offset, state.high_watermark))
+
+    async def load(self) -> None:
+        """Call before `references` and `offsets_in` on a log that may not have all its batches in memory."""
+        return
+
+    def references(self) -> frozenset[WalFileId]:
+        """The files of all unreleased batches up to the log end, committed or not.
+
+        Raises:
+            CorruptRecordError: They are not all known.
+        """
+        files: set[WalFileId] = set()
+        for segment in self.segments:
+            if self._end_of(segment) > self.released_offset:
+                segment.check()
+                files.update(filter(None, segment.files[segment.number_of(self.released_offset) :]))
+        return frozenset(files)
+
+    def offsets_in(self, files: Container[WalFileId | None]) -> list[range]:
+        """The committed offsets that are neither tiered nor deleted, and that these files hold."""
+        first = max(self.released_offset, self._state.log_start_offset)
+        return merged(
+            range(
+                max(first, segment.offsets[number]),
+                min(segment.offsets[number + 1], self._state.high_watermark),
+            )
+            for segment in self.segments
+            for number, file in enumerate(segment.files)
+            if file in files
+        )
+
+    def give_up(self, segment: WalBatches, lost: Iterable[range]) -> None:
+        """Serves and tiers fillers for the batches of a segment that end in these offsets. Reads in progress are repeated."""
+        numbers = (
+            number
+            for each in lost
+            for number in range(segment.number_of(each.start), segment.number_of(each.stop))
+            if segment.files[number]
+        )
+        self._replace(segment, numbers)
+
+    def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
+        """See `Log.read_now`."""
+        if (located := self.locate(offset, isolation)) is None or self.source is None:
+            return None
+        segment, batches = located
+        size_bytes = segment.size_of(batches)
+        if size_bytes > max_bytes or segment.offsets[-1] < self._state.high_watermark:
+            return None
+        records = self.source.from_memory(segment, batches)
+        return records if len(records) == size_bytes > 0 else None
+
+    def prepare(self, offset: int, isolation: FetchIsolation, reach_bytes: int) -> Missing | None:
+        """The download, if any, that a read at an offset needs for its first batch or for `reach_bytes`."""
+        located = self.locate(offset, isolation)
+        if located is None or not located[1] or self.source is None:
+            return None
+        return self.source.prepare(located[0], located[0].limited(located[1], reach_bytes))
+
+    async def read(
+        self, located: Located, max_bytes: int, *, min_one_batch: bool, isolation: FetchIsolation
+    ) -> LogRead:
+        """As `Log.read`, for the batches that `locate` found."""
+        segment, batches = located
+        available_bytes = segment.size_of(batches)
+        in_older_segment = self._state.upper_bound(isolation) > self._end_of(segment)
+        batches = segment.limited(batches, max_bytes)
+        if not min_one_batch and segment.size_of(batches) > max_bytes:
+            batches = batches[:0]
+        offsets = self._state.offsets()
+        aborted: Sequence[AbortedTransaction] | None = None
+        if isolation is FetchIsolation.TXN_COMMITTED:
+            start, end = segment.offsets[batches.start], segment.offsets[batches.stop]
+            aborted = self.aborted_between(start, end) if batches else ()
+        records = await self.records(segment, batches) if batches else b""
+        return LogRead(records, offsets, aborted, available_bytes, in_older_segment)
+
+    async def records(self, segment: WalBatches, batches: range) -> bytes:
+        """See `RecordSource.read`."""
+        if self.source is None:
+            raise UnavailableError(
+                f"{self._state.topic_id_partition} has diskless records, but this broker cannot reach"
+                " WAL files; set remote.log.storage.enable=true and the storage endpoints",
+                reason=ErrorReason.NOT_READY,
+            )
+        return await self.source.read(segment, batches)

@@ -1,0 +1,155 @@
+"""Adds the journal's entries to a tail."""
+
+from collections.abc import Callable
+from typing import Final
+
+from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.errors import CorruptDataError
+from aquifer_core.formats.batches.batch_layout import TIMESTAMP_TYPE_MASK, TRANSACTIONAL_MASK
+from aquifer_core.formats.batches.checksum import crc32c
+from aquifer_core.formats.batches.control_records import marker_of
+from aquifer_core.formats.batches.filler import filler
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal.entries import BATCH_ENTRY, CHECKED_FROM, MARKER_BYTES, Kind, Marker
+from aquifer_core.journal.placeholder import file_id
+from aquifer_core.ports import Clock
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.diskless.batches import PLACE
+from aquifer_broker.log.tail.segments import TailSegment
+from aquifer_broker.log.values import AppendedBatch
+
+_BATCH: Final = int(Kind.BATCH)
+
+OnStored = Callable[[WalFileId, int, int], None]
+"""Gets the file, position and size of a batch."""
+
+
+class EntryWriter:
+    """Keeps the offsets, leader epochs and producers of a state in step with its segments.
+
+    Attributes:
+        last_entry: Empty until one is added.
+    """
+
+    __slots__ = ("_clock", "_leader_epoch", "_roll", "_segments", "_state", "last_entry")
+
+    def __init__(
+        self,
+        state: BaseState,
+        segments: list[TailSegment],
+        clock: Clock,
+        roll: Callable[[], object] | None,
+    ) -> None:
+        """Without `roll`, all entries go into the last segment."""
+        self.last_entry = b""
+        self._state = state
+        self._segments = segments
+        self._clock = clock
+        self._roll = roll
+        self._leader_epoch = -1
+
+    def add(self, entries: bytes, on_stored: OnStored | None) -> None:
+        """Takes batches and markers that begin at the log end. The coordinator has checked them.
+
+        Raises:
+            CorruptDataError: An entry is damaged. Those before it are added.
+        """
+        state, start = self._state, 0
+        while start < len(entries):
+            is_batch = entries[start] == _BATCH
+            size_bytes = BATCH_ENTRY.size if is_batch else MARKER_BYTES
+            entry = entries[start : start + size_bytes]
+            if len(entry) != size_bytes or not (is_batch or entry[0] == Kind.MARKER):
+                raise self._corrupt(f"is incomplete, or of the kind {entry[0]}")
+            if is_batch:
+                self._add_batch(entry, on_stored)
+            else:
+                self._add_control(Marker.decode(entry).batch())
+            self.last_entry, state.high_watermark = entry, state.log_end_offset
+            start += size_bytes
+
+    def _add_batch(self, entry: bytes, on_stored: OnStored | None) -> None:
+        (
+            offset,
+            leader_epoch,
+            own_crc,
+            attributes,
+            delta,
+            time_ms,
+            producer_id,
+            producer_epoch,
+            sequence,
+            name,
+            position,
+            size_bytes,
+            crc,
+        ) = BATCH_ENTRY.unpack(entry)
+        if crc32c(entry[CHECKED_FROM:]) != own_crc:
+            raise self._corrupt("fails its checksum")
+        file, end_offset = file_id(name), offset + delta + 1
+        place = PLACE.pack(position, crc, delta, leader_epoch, attributes & TIMESTAMP_TYPE_MASK)
+        segment = self._segment_for(offset, end_offset, leader_epoch, size_bytes, time_ms)
+        segment.add_stored(end_offset, time_ms, size_bytes, file, place)
+        if producer_id >= 0:
+            self._state.producers.apply_records(
+                producer_id,
+                producer_epoch,
+                sequence,
+                range(offset, end_offset),
+                time_ms,
+                is_transactional=bool(attributes & TRANSACTIONAL_MASK),
+            )
+        if on_stored is not None:
+            on_stored(file, position, size_bytes)
+
+    def _add_control(self, batch: RecordBatch) -> None:
+        appended, producers = AppendedBatch.of(batch), self._state.producers
+        offset, last_offset, size_bytes, time_ms = appended
+        epoch = batch.partition_leader_epoch
+        segment = self._segment_for(offset, last_offset + 1, epoch, size_bytes, time_ms)
+        segment.add_control(batch)
+        completed = producers.apply(batch, appended, marker_of(batch))
+        if completed is not None and completed.is_aborted:
+            segment.aborted.append(producers.aborted_transaction(completed))
+        producers.on_high_watermark(last_offset + 1)
+
+    def _segment_for(
+        self, offset: int, end_offset: int, leader_epoch: int, size_bytes: int, time_ms: int
+    ) -> TailSegment:
+        """Moves the log end past a batch, and returns the segment that takes it."""
+        state = self._state
+        if offset != state.log_end_offset:
+            self._fill_until(offset)
+        segment = self._segments[-1]
+        if segment.files and self._roll is not None:
+            age_by_ms = time_ms if time_ms >= 0 else self._clock.now_ms()
+            if segment.is_full(state.config, end_offset, size_bytes, age_by_ms):
+                self._roll()
+                segment = self._segments[-1]
+        if time_ms > segment.max_timestamp_ms:
+            if segment.max_timestamp_ms < 0:
+                segment.first_timestamp_ms = time_ms
+            segment.max_timestamp_ms = time_ms
+        if not segment.files:
+            segment.started_ms = self._clock.now_ms()
+        if leader_epoch != self._leader_epoch:
+            self._leader_epoch, latest = leader_epoch, state.leader_epochs.latest
+            if leader_epoch > (-1 if latest is None else latest.epoch):
+                state.leader_epochs.assign(leader_epoch, offset)
+        state.log_end_offset = end_offset
+        return segment
+
+    def _fill_until(self, offset: int) -> None:
+        """Fills a gap that a rebuild has left, so that segments adjoin and a fetch inside it moves on."""
+        if offset < self._state.log_end_offset:
+            raise self._corrupt(f"begins at offset {offset}")
+        while gap := range(self._state.log_end_offset, offset):
+            self._add_control(filler(gap, self._leader_epoch))
+            self._segments[-1].has_fillers = True
+
+    def _corrupt(self, problem: str) -> CorruptDataError:
+        state = self._state
+        return CorruptDataError(
+            f"the journal's entry for offset {state.log_end_offset} of {state.topic_id_partition} {problem}"
+        )

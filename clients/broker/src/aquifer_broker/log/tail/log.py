@@ -1,0 +1,366 @@
+"""The log of a coordinated partition on one broker."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import Protocol
+
+from aquifer_core.errors import (
+    CorruptDataError,
+    NotLeaderError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.entries import offset_of
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.ports import Clock
+from aquifer_core.producers.state import ProducerState
+from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.segment import LogSegmentData
+
+from aquifer_broker.log.base import Log, always
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.export import describe_from, materialised_data
+from aquifer_broker.log.diskless.search import find_newest, search_batches
+from aquifer_broker.log.producers.outcomes import with_outcomes
+from aquifer_broker.log.retention.policy import (
+    RetentionReason,
+    SegmentSummary,
+    decide_local_retention,
+    local_policy,
+)
+from aquifer_broker.log.tail.entries import EntryWriter, OnStored
+from aquifer_broker.log.tail.segments import TailSegment, TailSegments
+from aquifer_broker.log.tail.usage import TailUsage
+from aquifer_broker.log.values import FetchIsolation, LogRead, TimestampAndOffset
+
+
+class Journal(Protocol):
+    """Connects a tail to the coordinator that orders its batches. A method that cannot keep its promise raises `UnavailableError`."""
+
+    async def await_acknowledged(self) -> None:
+        """Waits, but only briefly, for all tails of this broker to reach their present `acknowledged_end`."""
+
+    async def catch_up(self) -> None:
+        """Returns once the tail has every record that was acknowledged before the call."""
+
+    async def await_mirror(self) -> None:
+        """Returns once a rebuild would give the tail's records the same offsets. Only then may they be tiered."""
+
+    async def raise_start(self, offset: int) -> None:
+        """Returns once the journal and the tail have this log start, or a higher one. It must not exceed the tail's end."""
+
+    async def entries(self, offsets: range) -> bytes:
+        """The entries with these offsets, without those that are released."""
+
+
+class Tail(Log):
+    """Lists the batches that are not tiered, and has no files. Its records and its log start come only from the journal.
+
+    Attributes:
+        journal: Set if this broker can reach batch coordinators.
+    """
+
+    diskless: TailSegments
+
+    def __init__(
+        self,
+        topic_id_partition: TopicIdPartition,
+        config: LogConfig,
+        clock: Clock,
+        on_rolled: Callable[[TopicIdPartition], None],
+    ) -> None:
+        state = _empty_state(topic_id_partition, config, 0)
+        segments = TailSegments(state, TailSegment(0, clock.now_ms(), config), self._unfolded)
+        super().__init__(state, clock, segments, TailUsage(state, segments))
+        self.journal: Journal | None = None
+        self._on_rolled = on_rolled
+        self._segments = segments.all
+        self._writer = EntryWriter(state, self._segments, clock, self._roll)
+        self._unfolding = asyncio.Lock()
+        self._is_online = True
+
+    @property
+    def is_online(self) -> bool:
+        return self._is_online
+
+    @property
+    def last_entry(self) -> bytes:
+        """Empty if none was added since the tail was last emptied."""
+        return self._writer.last_entry
+
+    @property
+    def size_bytes(self) -> int:
+        return 0
+
+    @property
+    def logical_bytes(self) -> int:
+        return sum(each.logical_bytes for each in self._segments)
+
+    @property
+    def local_only_bytes(self) -> int:
+        highest = self._state.highest_offset_in_remote_storage
+        return sum(each.logical_bytes for each in self._segments if each.base_offset > highest)
+
+    @property
+    def segment_count(self) -> int:
+        return len(self._segments)
+
+    @property
+    def active_base_offset(self) -> int:
+        return self._segments[-1].base_offset
+
+    def extend(self, entries: bytes, on_stored: OnStored | None = None) -> None:
+        """See `EntryWriter.add`."""
+        try:
+            self._writer.add(entries, on_stored)
+        finally:
+            self.waiters.wake()
+
+    def close(self) -> None:
+        """Ends its use on this broker."""
+        self._is_online = False
+
+    async def catch_up(self) -> None:
+        await self._journal.catch_up()
+
+    async def await_acknowledged(self) -> None:
+        await self._journal.await_acknowledged()
+
+    def size_between(self, start_offset: int, end_offset: int) -> int:
+        return sum(
+            each.size_of(range(each.number_of(start_offset), each.number_of(end_offset)))
+            for each in self.diskless.from_offset(start_offset)
+        )
+
+    def rolled_between(self, start_offset: int, end_offset: int) -> bool:
+        last = self._segments[self.diskless.index_of(end_offset - 1)]
+        return start_offset <= last.base_offset < end_offset
+
+    async def read(
+        self,
+        fetch_offset: int,
+        max_bytes: int,
+        *,
+        min_one_batch: bool = True,
+        isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
+    ) -> LogRead:
+        if self._state.local_log_start_offset <= fetch_offset:
+            await self._unfolded(fetch_offset)
+        if not self._is_online:
+            raise NotLeaderError(f"{self.topic_id_partition} is no longer on this broker")
+        self._state.check_local(fetch_offset)
+        if (located := self.diskless.locate(fetch_offset, isolation)) is None:
+            is_committed = isolation is FetchIsolation.TXN_COMMITTED
+            return LogRead(b"", self._state.offsets(), () if is_committed else None)
+        return await self.diskless.read(
+            located, max_bytes, min_one_batch=min_one_batch, isolation=isolation
+        )
+
+    async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
+        for each in self.diskless.from_offset(self._state.local_log_start_offset):
+            if each.max_timestamp_ms >= timestamp_ms:
+                segment = await self._unfolded(each.end_offset - 1)
+                if found := await search_batches(self._state, self.diskless, segment, timestamp_ms):
+                    return found
+        return None
+
+    async def max_timestamp(self) -> TimestampAndOffset | None:
+        await self._unfolded(self._state.local_log_start_offset)
+        return await find_newest(self._state, self._segments, self.offset_for_timestamp)
+
+    def aborted_transactions(
+        self, fetch_offset: int, upper_bound: int
+    ) -> Sequence[AbortedTransaction]:
+        return self.diskless.aborted_between(fetch_offset, upper_bound)
+
+    def rolled_segments(
+        self, from_offset: int = 0, limit: int | None = None
+    ) -> Sequence[RolledSegment]:
+        from_offset = max(from_offset, self._state.local_log_start_offset)
+        return [
+            describe_from(
+                each,
+                from_offset,
+                each.aborted,
+                each.max_timestamp_ms if each.max_timestamp_ms >= 0 else each.rolled_ms,
+            )
+            for each in self.diskless.from_offset(from_offset)[:-1][:limit]
+        ]
+
+    @asynccontextmanager
+    async def segment_data(self, base_offset: int) -> AsyncIterator[LogSegmentData]:
+        state, segment = self._state, await self._unfolded(base_offset)
+        if (
+            base_offset >= self.active_base_offset
+            or segment.offsets[segment.number_of(base_offset)] != base_offset
+        ):
+            raise RemoteResourceNotFoundError(
+                f"{state.topic_id_partition} has no rolled segment with base offset {base_offset}"
+            )
+        end = segment.end_offset
+        epochs = format_leader_epochs(state.leader_epochs.entries_in_range(-1, end))
+        snapshot = with_outcomes(state, end, segment.snapshot, self.aborted_transactions)
+        await self._journal.await_mirror()
+        yield await materialised_data(
+            self.diskless,
+            segment,
+            base_offset,
+            aborted=segment.aborted,
+            interval_bytes=state.config.index_interval_bytes,
+            leader_epochs=epochs,
+            producer_snapshot=snapshot,
+        )
+
+    async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
+        """Goes through the journal, so that no new tail looks for segments that are deleted next.
+
+        Raises:
+            UnavailableError: The journal does not have it yet.
+        """
+        before = self._state.log_start_offset
+        if offset > before:
+            await self._journal.raise_start(min(offset, self._state.high_watermark))
+        return self.move_log_start(offset, reason) or self._state.log_start_offset > before
+
+    def restart_at(self, offset: int, log_start_offset: int) -> None:
+        """Empties the tail; the next record gets `offset`."""
+        self._restart(offset, log_start_offset, ProducerState(offset), ())
+
+    async def restart_from_remote(
+        self,
+        offset: int,
+        *,
+        log_start_offset: int,
+        epochs: Iterable[LeaderEpochEntry],
+        producer_snapshot: bytes | None,
+        admit: Callable[[], None] = always,
+    ) -> None:
+        admit()
+        producers = ProducerState(offset)
+        if producer_snapshot is not None:
+            producers = ProducerState.from_snapshot(offset, producer_snapshot)
+        self._restart(offset, log_start_offset, producers, epochs)
+
+    async def roll_active(self) -> int:
+        self._roll()
+        return self.active_base_offset
+
+    def preview_retention(self) -> RetentionPreview:
+        """Nothing, because only tiered records leave a tail."""
+        config = self._state.config
+        return RetentionPreview(config.retention_ms, config.retention_bytes, 0, 0, -1)
+
+    async def apply_local_retention(self) -> int:
+        deleted = sum(map(self._apply_rule, RetentionReason)) if self._segments[0].files else 0
+        if deleted:
+            self.waiters.wake()
+        return deleted
+
+    def fold(self, segment: TailSegment) -> None:
+        """Frees the memory of a rolled segment. Its entries are read from the journal again when they are needed."""
+        self.diskless.swap(segment, segment.folded())
+
+    @property
+    def _journal(self) -> Journal:
+        if self.journal is None:
+            raise UnavailableError(f"{self.topic_id_partition} has no batch coordinator here")
+        return self.journal
+
+    def _roll(self) -> None:
+        state, active = self._state, self._segments[-1]
+        if active.files:
+            active.rolled_ms, active.snapshot = self._clock.now_ms(), state.producers.to_snapshot()
+            self._segments.append(TailSegment(active.end_offset, active.rolled_ms, state.config))
+            self._on_rolled(state.topic_id_partition)
+
+    def _restart(
+        self,
+        offset: int,
+        log_start_offset: int,
+        producers: ProducerState,
+        epochs: Iterable[LeaderEpochEntry],
+    ) -> None:
+        state = self._state
+        state.producers, state.leader_epochs = producers, LeaderEpochCache(epochs)
+        state.log_start_offset = log_start_offset
+        state.first_local_offset = state.log_end_offset = state.high_watermark = offset
+        state.wal_released_offset = min(state.wal_released_offset, offset)
+        state.highest_offset_in_remote_storage = min(
+            state.highest_offset_in_remote_storage, offset - 1
+        )
+        self._segments[:] = [TailSegment(offset, self._clock.now_ms(), state.config)]
+        self._writer = EntryWriter(state, self._segments, self._clock, self._roll)
+        self.waiters.wake()
+
+    def _apply_rule(self, reason: RetentionReason) -> int:
+        state, now_ms = self._state, expiry_time_ms(self._clock)
+        summaries = (
+            SegmentSummary(
+                each.base_offset,
+                None if each is self._segments[-1] else each.end_offset,
+                each.logical_bytes,
+                # A future timestamp must not keep this segment, and all later ones.
+                min(each.max_timestamp_ms, each.rolled_ms or now_ms)
+                if each.max_timestamp_ms >= 0
+                else each.rolled_ms or now_ms,
+            )
+            for each in self._segments
+        )
+        policy = local_policy(state, self.logical_bytes)
+        decision = decide_local_retention(summaries, policy, reason, now_ms)
+        if decision.roll:
+            self._roll()
+        count = min(decision.segments, self.diskless.index_of(state.wal_released_offset))
+        del self._segments[:count]
+        state.first_local_offset = max(state.first_local_offset, self._segments[0].base_offset)
+        return count
+
+    async def _unfolded(self, offset: int) -> TailSegment:
+        """The segment that may hold an offset. If it has lost released batches, the local log starts after them.
+
+        Raises:
+            AquiferError: The journal cannot be read.
+        """
+        segments = self.diskless
+        if not (segment := self._segments[segments.index_of(offset)]).is_folded:
+            return segment
+        async with self._unfolding:
+            while (segment := self._segments[segments.index_of(offset)]).is_folded:
+                entries = await self._journal.entries(
+                    range(segment.base_offset, segment.end_offset)
+                )
+                start = offset_of(entries) if entries else segment.end_offset
+                state = _empty_state(self.topic_id_partition, self._state.config, start)
+                again = TailSegment(start, segment.started_ms, state.config)
+                EntryWriter(state, [again], self._clock, None).add(entries, None)
+                if again.end_offset != segment.end_offset:
+                    raise CorruptDataError(
+                        f"the journal ends a segment of {self.topic_id_partition} at offset"
+                        f" {again.end_offset}, not at {segment.end_offset}"
+                    )
+                if start > segment.base_offset:
+                    self.serve_remotely_below(start)
+                if not entries:
+                    del self._segments[: segments.index_of(start)]
+                    return self._segments[0]
+                again.aborted, again.snapshot = segment.aborted, segment.snapshot
+                again.rolled_ms = segment.rolled_ms
+                segments.swap(segment, again)
+        return segment
+
+
+def _empty_state(topic_id_partition: TopicIdPartition, config: LogConfig, offset: int) -> BaseState:
+    return BaseState(
+        topic_id_partition=topic_id_partition,
+        config=config,
+        producers=ProducerState(offset),
+        leader_epochs=LeaderEpochCache(),
+        log_end_offset=offset,
+        high_watermark=offset,
+    )

@@ -1,0 +1,139 @@
+"""The segments of a tail. They are only lists of batches until one is tiered."""
+
+import copy
+import random
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from operator import attrgetter
+from typing import Final
+
+from aquifer_core.config.definitions import INT_MAX
+from aquifer_core.formats.indexes.time_index import TIME_INDEX_ENTRY_BYTES
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, collect_aborted
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.batches import WalBatches
+from aquifer_broker.log.diskless.records import Located, WalRecords
+from aquifer_broker.log.values import FetchIsolation
+
+_BASE_OFFSET: Final = attrgetter("base_offset")
+
+
+class TailSegment(WalBatches):
+    """The batches between two rolls.
+
+    Attributes:
+        aborted: The transactions whose abort markers it has.
+        max_timestamp_ms: -1 when no record has one.
+        first_timestamp_ms: Of the first batch that has one, which rolling by time refers to.
+        rolled_ms: When it was rolled; 0 before.
+        snapshot: The producers at its end, once it is rolled.
+        has_fillers: They are not in the journal, so it cannot be folded.
+        is_folded: Its batches are forgotten. It appears as one batch, which cannot be read.
+    """
+
+    def __init__(self, base_offset: int, now_ms: int, config: LogConfig) -> None:
+        super().__init__(base_offset, now_ms)
+        self.aborted: list[AbortedTransaction] = []
+        self.max_timestamp_ms = -1
+        self.first_timestamp_ms: int | None = None
+        self.rolled_ms = 0
+        self.snapshot = b""
+        self.has_fillers = self.is_folded = False
+        self._jitter_ms = random.randint(0, min(config.segment_jitter_ms, config.segment_ms))
+
+    def roll_after_ms(self, config: LogConfig) -> int:
+        """The time after which a batch begins another segment."""
+        first_ms = self.started_ms if self.first_timestamp_ms is None else self.first_timestamp_ms
+        return first_ms + config.segment_ms - self._jitter_ms
+
+    def is_full(self, config: LogConfig, end_offset: int, size_bytes: int, time_ms: int) -> bool:
+        """Whether a batch has to go into a new segment, by the rules of `LogSegment.must_roll`."""
+        size_bytes += self.logical_positions[-1]
+        entries = config.segment_index_bytes // TIME_INDEX_ENTRY_BYTES
+        return (
+            size_bytes > config.segment_bytes
+            or time_ms > self.roll_after_ms(config)
+            or end_offset - self.offsets[0] > INT_MAX
+            or (len(self.files) >= entries and size_bytes >= entries * config.index_interval_bytes)
+        )
+
+    def folded(self) -> "TailSegment":
+        """A replacement of constant size."""
+        whole = WalBatches(self.base_offset, self.started_ms)
+        whole.files.append(None)
+        whole.offsets.append(self.end_offset)
+        whole.max_timestamps.append(self.max_timestamp_ms)
+        whole.logical_positions.append(self.logical_bytes)
+        whole.oldest_epoch, whole.newest_epoch = self.oldest_epoch, self.newest_epoch
+        other = copy.copy(self)
+        vars(other).update(vars(whole), is_folded=True)
+        return other
+
+
+class TailSegments(WalRecords):
+    """The diskless part of a `Tail`, which is all of it.
+
+    Attributes:
+        all: Oldest first. The last one is active, and only it may be empty.
+    """
+
+    def __init__(
+        self, state: BaseState, first: TailSegment, unfold: Callable[[int], Awaitable[object]]
+    ) -> None:
+        """`unfold` takes an offset of a folded segment."""
+        super().__init__(state)
+        self.all = [first]
+        self._unfold = unfold
+
+    @property
+    def segments(self) -> Collection[TailSegment]:
+        return self.all if self.all[-1].files else self.all[:-1]
+
+    @property
+    def history_start(self) -> int:
+        return self.all[0].base_offset
+
+    def index_of(self, offset: int) -> int:
+        """The segment that may hold an offset; the first for a lower one."""
+        return bisect_right(self.all, offset, 1, key=_BASE_OFFSET) - 1
+
+    def from_offset(self, offset: int) -> list[TailSegment]:
+        """The segments from the one that may hold an offset on."""
+        return self.all[self.index_of(offset) :]
+
+    def swap(self, segment: WalBatches, other: TailSegment) -> None:
+        """Replaces a segment, if it is still there."""
+        if self.all[index := self.index_of(segment.base_offset)] is segment:
+            self.all[index] = other
+
+    def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
+        """Finds nothing in a folded segment."""
+        state, segment = self._state, self.all[-1]
+        bound = state.upper_bound(isolation)
+        if not state.local_log_start_offset <= offset < bound:
+            return None
+        if offset < segment.offsets[0] and (segment := self.all[self.index_of(offset)]).is_folded:
+            return None
+        return segment, range(segment.number_of(offset), segment.number_of(bound))
+
+    def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
+        found: list[AbortedTransaction] = []
+        for segment in self.from_offset(start_offset):
+            chosen, is_complete = collect_aborted(segment.aborted, start_offset, end_offset)
+            found += chosen
+            if is_complete:
+                break
+        return found
+
+    async def load(self) -> None:
+        for segment in self.from_offset(self.released_offset):
+            await self._unfold(segment.end_offset - 1)
+
+    def _end_of(self, segment: WalBatches) -> int:
+        return segment.end_offset
+
+    def _replace(self, segment: WalBatches, lost: Iterable[int]) -> None:
+        assert isinstance(segment, TailSegment)
+        self.swap(segment, segment.without(lost))

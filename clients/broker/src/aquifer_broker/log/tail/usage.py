@@ -1,0 +1,46 @@
+"""A tail's figures for operators."""
+
+from aquifer_core.remote_log.local_log import ActiveSegment
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.tail.segments import TailSegments
+from aquifer_broker.log.usage import LogGrowth, WalUsage, active_segment, wal_usage
+
+
+class TailUsage:
+    """Implements `Usage`."""
+
+    __slots__ = ("_segments", "_state")
+
+    def __init__(self, state: BaseState, segments: TailSegments) -> None:
+        self._state = state
+        self._segments = segments
+
+    def wal(self) -> WalUsage | None:
+        return wal_usage(self._state, self._segments.segments)
+
+    def growth(self) -> LogGrowth | None:
+        segments = self._segments.all
+        if (since_ms := segments[0].first_timestamp_ms) is None:
+            return None
+        size_bytes = sum(each.logical_bytes for each in segments)
+        return LogGrowth(since_ms, segments[0].base_offset, size_bytes)
+
+    def records_per_batch(self) -> float:
+        for each in reversed(self._segments.all):
+            if each.files and not each.is_folded:
+                return (each.end_offset - each.base_offset) / len(each.files)
+        return 0
+
+    def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
+        active, config = self._segments.all[-1], self._state.config
+        if not active.files:
+            return None
+        return active_segment(
+            config,
+            size_bytes=active.logical_bytes,
+            max_timestamp_ms=active.max_timestamp_ms,
+            roll_after_ms=active.roll_after_ms(config),
+            diskless_since_ms=active.started_ms,
+            diskless_segment_ms=diskless_segment_ms,
+        )

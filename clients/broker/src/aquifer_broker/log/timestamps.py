@@ -1,0 +1,33 @@
+"""Finds a record in a batch by its timestamp."""
+
+import structlog
+from aquifer_core.errors import CorruptRecordError
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
+from aquifer_core.formats.batches.record_search import first_record_since
+
+from aquifer_broker.log.base_state import BaseState
+from aquifer_broker.log.values import TimestampAndOffset
+
+logger = structlog.get_logger(__name__)
+
+
+def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
+    """(timestamp, offset) of the first matching record."""
+    if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
+        return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
+    try:
+        return first_record_since(batch, timestamp_ms, start_offset)
+    except CorruptRecordError as error:
+        # Its records are unvalidated; a consumer that starts at this batch misses none that it asked for.
+        logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
+        return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
+
+
+def with_epoch(state: BaseState, found: tuple[int, int]) -> TimestampAndOffset:
+    """Completes a result of `in_batch`."""
+    timestamp_ms, offset = found
+    return TimestampAndOffset(
+        timestamp_ms=timestamp_ms,
+        offset=offset,
+        leader_epoch=state.leader_epochs.epoch_for_offset(offset),
+    )

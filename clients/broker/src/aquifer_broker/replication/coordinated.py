@@ -1,0 +1,54 @@
+"""A coordinated partition on one broker, which is its home or only serves its consumers."""
+
+from aquifer_core.cluster_metadata.topology import PartitionInfo
+
+from aquifer_broker.log.tail.log import Tail
+from aquifer_broker.replication.partition import Partition, PartitionContext, Role
+
+
+class CoordinatedPartition(Partition):
+    """Whatever its tail has is committed. The home leads, which means that it tiers and serves share groups.
+
+    Attributes:
+        is_ready: The tail has reached the journal's end once.
+        joined_epoch: The leader epoch that the journal has recorded and the tail has reached.
+    """
+
+    log: Tail
+
+    def __init__(self, log: Tail, info: PartitionInfo, context: PartitionContext) -> None:
+        super().__init__(log, info, context, log.waiters)
+        self.is_ready = False
+        self.joined_epoch = -1
+
+    def start(self, *, may_lead: bool) -> None:
+        """Takes the role that is due. The home leads once the journal has its epoch, which later batches then carry."""
+        if may_lead and self.is_assigned_leader and self.joined_epoch == self.leader_epoch:
+            if not self.is_leader:
+                self.log.begin_epoch(self.leader_epoch)
+                self.epoch_start_offset = self.log.log_end_offset
+                self._become(Role.LEADER)
+        else:
+            self._become(Role.READER if self.is_ready else Role.INACTIVE)
+
+    def stop(self) -> None:
+        self._become(Role.INACTIVE)
+
+    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
+        """A reader does not know where epochs without records begin."""
+        if self.role is Role.READER and 0 <= epoch <= self.leader_epoch:
+            latest = self.log.latest_epoch
+            if latest is None or latest < epoch:
+                return epoch, self.log.log_end_offset
+        return self.log.end_offset_for_epoch(epoch)
+
+    def _adopt(self, info: PartitionInfo) -> None:
+        before, self.info = self.info, info
+        if (info.leader, info.leader_epoch) != (before.leader, before.leader_epoch):
+            self.stop()
+
+    def _become(self, role: Role) -> None:
+        if role is not self.role:
+            self.role = role
+            self._context.on_role_changed(self)
+            self._waiters.wake()

@@ -1,0 +1,376 @@
+"""Replication state of one partition on this broker (Kafka's Partition and Replica)."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import ClassVar, Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    IsrChange,
+    PartitionInfo,
+    PartitionResult,
+)
+from aquifer_core.errors import NotLeaderError, PreconditionError
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.synced_epoch import save_synced_epoch
+from aquifer_broker.log.values import AppendInfo, AppendOrigin
+from aquifer_broker.log.waiters import LogWaiters
+from aquifer_broker.replication.partition import Partition, PartitionContext, Role, version_of
+
+logger = structlog.get_logger(__name__)
+
+_ISR_RETRY_S: Final = 0.5
+_JOIN_WINDOW_S: Final = 1.0
+
+OnCommit = Callable[[ErrorCode], None]
+
+
+class NotEnoughReplicasError(PreconditionError):
+    """The ISR is smaller than `min.insync.replicas`; nothing was appended."""
+
+    kafka_error_code: ClassVar[int] = ErrorCode.not_enough_replicas
+
+
+@dataclass(slots=True, kw_only=True)
+class Follower:
+    """What the leader knows about a follower in the current leader epoch.
+
+    Attributes:
+        caught_up_s: The latest time at which it had the leader's whole log.
+        log_end_offset: -1 until it has fetched without diverging.
+        is_synced: Its disk shows that it has caught up in this epoch, so its log would win a comparison with older ones.
+        joining_until_s: Until when the high watermark waits for it although it is outside the ISR.
+    """
+
+    caught_up_s: float
+    log_end_offset: int = -1
+    log_start_offset: int = -1
+    is_synced: bool = False
+    broker_epoch: int = -1
+    last_fetch_s: float = -inf
+    leader_end_at_last_fetch: float = inf
+    joining_until_s: float = -inf
+
+
+class Replica(Partition):
+    """A partition with a log on disk: ISR, follower positions, high watermark and pending acknowledgements."""
+
+    log: PartitionLog
+
+    def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
+        super().__init__(log, info, context, LogWaiters())
+        self._is_start_saved = False
+        self._followers: dict[int, Follower] = {}
+        self._proposal: IsrChange | None = None
+        self._next_proposal_s = -inf
+        self._known_end_offset = log.log_end_offset
+        self._pending_acks: dict[OnCommit, int] = {}
+        self._lowest_pending = inf
+        self._unsubscribe = log.subscribe(self._on_log_moved)
+
+    @property
+    def is_in_sync_follower(self) -> bool:
+        return self.role is Role.FOLLOWER and self._context.node_id in self.info.isr
+
+    @property
+    def followers(self) -> Mapping[int, Follower]:
+        """The other replicas by broker id; empty unless this broker leads."""
+        return self._followers
+
+    @property
+    def maximal_isr(self) -> tuple[int, ...]:
+        """Every replica that the metadata service may consider in sync, pending changes included (KIP-497)."""
+        if self._proposal is None:
+            return self.info.isr
+        return tuple({*self.info.isr, *self._proposal.isr})
+
+    @property
+    def min_isr(self) -> int:
+        """`min.insync.replicas`, capped at the replication factor. Replicas that are being added do not count yet."""
+        replicas = len(self.info.replicas) - len(self.info.adding_replicas)
+        return min(self.log.config.min_insync_replicas, replicas)
+
+    @property
+    def is_under_min_isr(self) -> bool:
+        """Whether too few replicas are in sync to commit records."""
+        in_sync = len(self.info.isr)
+        return in_sync < self.log.config.min_insync_replicas and in_sync < self.min_isr
+
+    @property
+    def is_epoch_established(self) -> bool:
+        """Whether this broker leads and the whole maximal ISR has fetched in this epoch without diverging.
+
+        From then on no electable replica holds a record that the leader lacks.
+        """
+        isr = self.maximal_isr
+        return self.is_leader and all(
+            each.log_end_offset >= 0 for broker, each in self._followers.items() if broker in isr
+        )
+
+    @property
+    def low_watermark(self) -> int:
+        """The lowest log start offset of the live replicas; -1 while one is unknown."""
+        starts = [
+            follower.log_start_offset
+            for broker_id, follower in self._followers.items()
+            if self._live_epoch(broker_id) is not None
+        ]
+        return min([self.log.log_start_offset, *starts])
+
+    def start(self) -> None:
+        """Takes the role that the metadata assigns. A leader's log must not be restructuring. Idempotent."""
+        if self.role is Role.LEADER or self.role is Role.FOLLOWER or self.info.leader == NO_LEADER:
+            return
+        if self.info.leader == self._context.node_id:
+            self.log.begin_epoch(self.leader_epoch)
+            self.epoch_start_offset = self._known_end_offset = self.log.log_end_offset
+            self.role = Role.LEADER
+            self._track_followers()
+            self._is_start_saved = False
+            self._save_start()
+        else:
+            self.role = Role.FOLLOWER
+        self._context.on_role_changed(self)
+        self.refresh()
+
+    def stop(self) -> None:
+        """Also fails pending acknowledgements, whose records may be truncated next."""
+        if self.role is Role.INACTIVE:
+            return
+        self.role = Role.INACTIVE
+        self._followers = {}
+        self._proposal = None
+        pending, self._pending_acks = self._pending_acks, {}
+        for callback in pending:
+            callback(ErrorCode.not_leader_or_follower)
+        self._context.on_role_changed(self)
+        self._waiters.wake()
+
+    def close(self) -> None:
+        self.stop()
+        self._unsubscribe()
+
+    def refresh(self) -> None:
+        """Re-evaluates the high watermark and all waiters, as needed after a change of configuration or of live brokers."""
+        # A high watermark that moves comes back here through the log's subscription.
+        if not self._advance_high_watermark():
+            if self._pending_acks:
+                self._complete_acks()
+            self._waiters.wake()
+
+    async def append(
+        self,
+        records: Buffer | RecordBatch,
+        *,
+        leader_epoch: int,
+        require_min_isr: bool,
+        origin: AppendOrigin = AppendOrigin.CLIENT,
+        before_write: Callable[[], None] | None = None,
+    ) -> AppendInfo:
+        """Appends as the leader. The checks of leadership and the ISR, `before_write` and the write are one step.
+
+        Raises:
+            NotLeaderError: This broker does not lead in that epoch.
+            NotEnoughReplicasError: With `require_min_isr`.
+            AquiferError: See `PartitionLog.append`.
+        """
+
+        def admit() -> None:
+            if not self.leads_in(leader_epoch):
+                raise NotLeaderError(f"this broker no longer leads {self.topic_id_partition}")
+            if require_min_isr and self.is_under_min_isr:
+                raise NotEnoughReplicasError(
+                    f"{self.topic_id_partition} has {len(self.info.isr)} in-sync replicas,"
+                    f" min.insync.replicas requires {self.min_isr}"
+                )
+            if before_write is not None:
+                before_write()
+
+        return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
+
+    def on_commit(self, last_offset: int, leader_epoch: int, callback: OnCommit) -> None:
+        """Calls back once, possibly at once, with the acks=all outcome of an append made in `leader_epoch`."""
+        if not self.leads_in(leader_epoch):
+            callback(ErrorCode.not_leader_or_follower)
+        elif self.is_under_min_isr:
+            callback(ErrorCode.not_enough_replicas_after_append)
+        elif last_offset < self.log.high_watermark:
+            callback(ErrorCode.none)
+        else:
+            self._pending_acks[callback] = last_offset
+            self._lowest_pending = min(self._lowest_pending, last_offset)
+
+    def cancel_on_commit(self, callback: OnCommit) -> None:
+        """Forgets a callback of `on_commit`. Idempotent."""
+        self._pending_acks.pop(callback, None)
+
+    def record_fetch(
+        self,
+        replica_id: int,
+        broker_epoch: int,
+        fetch_offset: int,
+        log_start_offset: int,
+        *,
+        is_synced: bool,
+    ) -> None:
+        """Records the position of a follower that fetched in the current epoch without diverging."""
+        follower = self._followers[replica_id]
+        if broker_epoch < follower.broker_epoch:
+            return
+        now_s, end_offset = self._context.now_s(), self.log.log_end_offset
+        keeps_up = fetch_offset >= follower.leader_end_at_last_fetch
+        if fetch_offset >= end_offset:
+            follower.caught_up_s = now_s
+        elif keeps_up:
+            follower.caught_up_s = max(follower.caught_up_s, follower.last_fetch_s)
+        start_moved = follower.log_start_offset != log_start_offset
+        follower.broker_epoch, follower.is_synced = broker_epoch, is_synced
+        follower.log_end_offset, follower.log_start_offset = fetch_offset, log_start_offset
+        follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
+        if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
+            if is_synced and fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset):
+                follower.caught_up_s = now_s
+                self._propose((*self.info.isr, replica_id))
+            elif keeps_up:
+                # Under steady writes it would never reach a high watermark that does not wait for it.
+                follower.joining_until_s = now_s + _JOIN_WINDOW_S
+        if not self._advance_high_watermark() and start_moved:
+            self._waiters.wake()
+
+    def check_followers(self) -> None:
+        """Proposes an ISR without the followers that have lagged for too long. Called periodically."""
+        if not self._followers:
+            return
+        oldest_s = self._context.now_s() - self._context.max_lag_s
+        isr = self.info.isr
+        lagging = [
+            broker_id
+            for broker_id, follower in self._followers.items()
+            if (follower.log_end_offset != self._known_end_offset or not follower.is_synced)
+            and follower.caught_up_s < oldest_s
+            and broker_id in isr
+        ]
+        if lagging:
+            self._propose(tuple(member for member in isr if member not in lagging))
+        self._advance_high_watermark()
+
+    def _adopt(self, info: PartitionInfo) -> None:
+        before, self.info = self.info, info
+        # The proposal is a compare-and-set on the previous state, so it can no longer take effect.
+        if version_of(info) != version_of(before):
+            self._proposal = None
+        is_replica = self._context.node_id in info.replicas
+        if (info.leader, info.leader_epoch) != (
+            before.leader,
+            before.leader_epoch,
+        ) or not is_replica:
+            self.stop()
+        elif self.is_leader:
+            self._track_followers()
+            old, new = set(before.isr), set(info.isr)
+            if old != new:
+                logger.info(
+                    "isr_changed",
+                    partition=str(self.topic_id_partition),
+                    before=before.isr,
+                    after=info.isr,
+                )
+                self._context.on_isr_changed(len(new - old), len(old - new))
+        self.refresh()
+
+    def _track_followers(self) -> None:
+        self._followers = {
+            broker_id: self._followers.get(broker_id) or Follower(caught_up_s=self._context.now_s())
+            for broker_id in self.info.replicas
+            if broker_id != self._context.node_id
+        }
+
+    def _live_epoch(self, broker_id: int) -> int | None:
+        if broker_id in self.info.offline_replicas:
+            return None
+        return self._context.live_epoch(broker_id)
+
+    def _propose(self, isr: tuple[int, ...]) -> None:
+        if self._proposal is not None or self._context.now_s() < self._next_proposal_s:
+            return
+        change = self._proposal = IsrChange(
+            topic_id=self.topic_id_partition.topic_id,
+            partition=self.info.partition,
+            broker_id=self._context.node_id,
+            leader_epoch=self.leader_epoch,
+            partition_epoch=self.info.partition_epoch,
+            isr=isr,
+            broker_epochs={
+                added: self._followers[added].broker_epoch
+                for added in isr
+                if added not in self.info.isr
+            },
+        )
+        self._context.submit_isr(change, partial(self._on_isr_result, change))
+
+    def _on_isr_result(self, change: IsrChange, result: PartitionResult) -> None:
+        if change is not self._proposal:
+            return
+        self._proposal = None
+        if result.partition is not None and version_of(result.partition) > version_of(self.info):
+            self._adopt(result.partition)
+        else:
+            self._next_proposal_s = self._context.now_s() + _ISR_RETRY_S
+            self.refresh()
+
+    def _on_log_moved(self) -> None:
+        end_offset = self.log.log_end_offset
+        if end_offset != self._known_end_offset:
+            # Fetch sessions leave idle partitions out, so this is where a follower's lag begins.
+            for follower in self._followers.values():
+                if follower.log_end_offset == self._known_end_offset:
+                    follower.caught_up_s = self._context.now_s()
+            self._known_end_offset = end_offset
+        self.refresh()
+
+    def _advance_high_watermark(self) -> bool:
+        log = self.log
+        current, candidate = log.high_watermark, log.log_end_offset
+        # Below the minimum ISR nothing is committed, whatever its acks (KIP-966).
+        if self.role is not Role.LEADER or current == candidate or self.is_under_min_isr:
+            return False
+        isr = self.maximal_isr
+        for broker_id, follower in self._followers.items():
+            if broker_id in isr or self._context.now_s() < follower.joining_until_s:
+                candidate = min(candidate, follower.log_end_offset if follower.is_synced else -1)
+        if candidate <= current or not self._save_start():
+            return False
+        log.set_high_watermark(candidate)
+        return True
+
+    def _save_start(self) -> bool:
+        """Whether a log comparison after a crash would know of this leadership; nothing is committed before."""
+        if self._followers and not self._is_start_saved:
+            try:
+                save_synced_epoch(self.log, self.leader_epoch, self.epoch_start_offset)
+            except OSError as error:
+                logger.warning(
+                    "synced_epoch_not_saved", directory=str(self.log.directory), error=str(error)
+                )
+                return False
+            self._is_start_saved = True
+        return True
+
+    def _complete_acks(self) -> None:
+        if self.is_under_min_isr:
+            bound, outcome = inf, ErrorCode.not_enough_replicas_after_append
+        else:
+            bound, outcome = self.log.high_watermark, ErrorCode.none
+        if bound <= self._lowest_pending:
+            return
+        self._lowest_pending = bound
+        for callback in [each for each, offset in self._pending_acks.items() if offset < bound]:
+            if self._pending_acks.pop(callback, None) is not None:
+                callback(outcome)
