@@ -49,9 +49,12 @@ class Journal:
 
     def _stored(self, producer, time_ms):
         rng, count = self._rng, self._rng.randint(1, 4)
+        month_ago_ms = time_ms - 30 * 86_400_000
+        first_ms, step_ms = rng.choices([(time_ms, 1), (month_ago_ms, 1), (-1, 0)], [8, 2, 1])[0]
+        values = [rng.randbytes(rng.randrange(200)) for _ in range(count)]
         records = [
-            Record(offset=n, timestamp_ms=time_ms + n, value=rng.randbytes(rng.randrange(200)))
-            for n in range(count)
+            Record(offset=n, timestamp_ms=first_ms + n * step_ms, value=value)
+            for n, value in enumerate(values)
         ]
         sequence, options = self._sequences.get(producer, 0), {}
         if producer >= 0:

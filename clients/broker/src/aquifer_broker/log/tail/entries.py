@@ -122,11 +122,13 @@ class EntryWriter:
         if offset != state.log_end_offset:
             self._fill_until(offset)
         segment = self._segments[-1]
-        if segment.files and self._roll is not None:
-            age_by_ms = time_ms if time_ms >= 0 else self._clock.now_ms()
-            if segment.is_full(state.config, end_offset, size_bytes, age_by_ms):
-                self._roll()
-                segment = self._segments[-1]
+        if (
+            segment.files
+            and self._roll is not None
+            and segment.is_full(state.config, end_offset, size_bytes, time_ms, self._clock)
+        ):
+            self._roll()
+            segment = self._segments[-1]
         if time_ms > segment.max_timestamp_ms:
             if segment.max_timestamp_ms < 0:
                 segment.first_timestamp_ms = time_ms

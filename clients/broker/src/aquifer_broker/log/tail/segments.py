@@ -10,6 +10,7 @@ from typing import Final
 from aquifer_core.config.definitions import INT_MAX
 from aquifer_core.formats.indexes.time_index import TIME_INDEX_ENTRY_BYTES
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, collect_aborted
+from aquifer_core.ports import Clock
 
 from aquifer_broker.log.base_state import BaseState
 from aquifer_broker.log.config import LogConfig
@@ -48,13 +49,19 @@ class TailSegment(WalBatches):
         first_ms = self.started_ms if self.first_timestamp_ms is None else self.first_timestamp_ms
         return first_ms + config.segment_ms - self._jitter_ms
 
-    def is_full(self, config: LogConfig, end_offset: int, size_bytes: int, time_ms: int) -> bool:
+    def is_full(
+        self, config: LogConfig, end_offset: int, size_bytes: int, time_ms: int, clock: Clock
+    ) -> bool:
         """Whether a batch has to go into a new segment, by the rules of `LogSegment.must_roll`."""
+        if time_ms >= 0 and self.first_timestamp_ms is not None:
+            waited_ms = time_ms - self.first_timestamp_ms
+        else:
+            waited_ms = clock.now_ms() - self.started_ms
         size_bytes += self.logical_positions[-1]
         entries = config.segment_index_bytes // TIME_INDEX_ENTRY_BYTES
         return (
             size_bytes > config.segment_bytes
-            or time_ms > self.roll_after_ms(config)
+            or waited_ms > config.segment_ms - self._jitter_ms
             or end_offset - self.offsets[0] > INT_MAX
             or (len(self.files) >= entries and size_bytes >= entries * config.index_interval_bytes)
         )
