@@ -67,7 +67,6 @@ async def test_each_kind_of_topic(secure_suite):
     lines = stack.credentials.librdkafka_file.read_text().splitlines()
     security = dict(line.split("=", 1) for line in lines)
     bootstrap, store = security.pop("bootstrap.servers"), stack.s3.target.client(timeout_s=60)
-    shared = {"security": security, "data_dir": stack.settings.data_dir}
     async with asyncio.TaskGroup() as jobs:
         for topic, replicas, config in (
             ("main-classic", 2, {}),
@@ -83,7 +82,7 @@ async def test_each_kind_of_topic(secure_suite):
                     topic=topic,
                     replicas=replicas,
                     config=config,
-                    **shared,
+                    security=security,
                 )
             )
     for kind in ("classic", "diskless", "coordinated"):
