@@ -95,7 +95,6 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 bucket,
                 replicas=brokers,
                 security=security,
-                data_dir=tmp_path,
             )
             await run_coordinated_job(
                 network.addresses[EXTERNAL_BOOTSTRAP] if secure else address("bootstrap"),
