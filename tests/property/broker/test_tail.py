@@ -20,6 +20,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Kind, Marker, offset_of
 from aquifer_core.journal.placeholder import encode_placeholder
 from fixtures.broker.logs import NOW_MS
+from structlog.testing import capture_logs
 
 CONFIG = LogConfig(segment_bytes=6000, index_interval_bytes=500, remote_storage_enable=True)
 ISOLATIONS = (FetchIsolation.HIGH_WATERMARK, FetchIsolation.TXN_COMMITTED)
@@ -193,3 +194,14 @@ async def test_the_indexes_of_a_tiered_segment_fit_their_limit(logs):
     for each in tail.rolled_segments():
         parts = await exported(tail, each.base_offset)
         assert max(len(parts["offset_index"]), len(parts["time_index"])) <= 60
+
+
+async def test_a_roll_is_logged_like_that_of_a_classic_log(logs):
+    entry, batch = connect(logs.tail).add()
+    logs.tail.extend(entry)
+    await logs.classic.append(batch, leader_epoch=0, origin=AppendOrigin.REPLICATION)
+    with capture_logs() as events:
+        await logs.classic.roll_active()
+        await logs.tail.roll_active()
+    classic, tail = [each for each in events if each["event"] == "log_rolled"]
+    assert tail == classic | {"partition": str(logs.tail.topic_id_partition)}

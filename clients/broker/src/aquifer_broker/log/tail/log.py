@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol
 
+import structlog
 from aquifer_core.errors import (
     CorruptDataError,
     NotLeaderError,
@@ -38,6 +39,8 @@ from aquifer_broker.log.tail.entries import EntryWriter, OnStored
 from aquifer_broker.log.tail.segments import TailSegment, TailSegments
 from aquifer_broker.log.tail.usage import TailUsage
 from aquifer_broker.log.values import FetchIsolation, LogRead, TimestampAndOffset
+
+logger = structlog.get_logger(__name__)
 
 
 class Journal(Protocol):
@@ -278,6 +281,13 @@ class Tail(Log):
             active.rolled_ms, active.snapshot = self._clock.now_ms(), state.producers.to_snapshot()
             self._segments.append(TailSegment(active.end_offset, active.rolled_ms, state.config))
             self._on_rolled(state.topic_id_partition)
+            logger.info(
+                "log_rolled",
+                partition=str(state.topic_id_partition),
+                base_offset=active.end_offset,
+                finished_base_offset=active.base_offset,
+                finished_size_bytes=active.logical_bytes,
+            )
 
     def _restart(
         self,
