@@ -11,7 +11,6 @@ import struct
 from dataclasses import replace
 
 from aquifer_broker.log.append.client_batch import validate_client_batch
-from aquifer_broker.log.compaction.batch_filter import BatchFilter
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError, RecordTooLargeError
 from aquifer_core.errors import CorruptRecordError
@@ -21,6 +20,7 @@ from aquifer_core.formats.batches.record_batch import RecordBatch, validate_crc
 from aquifer_core.formats.batches.record_compression import compress_records
 from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.formats.batches.record_search import first_record_since
+from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from fixtures.raw_batches import BASE_MS, raw_batch, records_at
 
 MEMORY_BYTES = 8 << 20

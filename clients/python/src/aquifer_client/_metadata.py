@@ -8,12 +8,16 @@ from typing import TYPE_CHECKING
 
 import structlog
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer.metadata.v1 import segment_replacement_service_pb2 as replacement_pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import SegmentReplacementServiceStub
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
+from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import (
+    AquiferError,
     ErrorReason,
     InvalidConfigurationError,
     RemoteStorageUnavailableError,
@@ -35,6 +39,8 @@ from aquifer_core.segment import (
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
+from aquifer_rpc.convert.replacement import replacement_to_pb
+from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_client._connected import Connection
 from aquifer_client._leadership import leadership_requests, stop_requests
@@ -43,6 +49,9 @@ from aquifer_client._partition_summaries import summaries_from_pb, summaries_req
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
         RemoteLogMetadataServiceAsyncStub,
+    )
+    from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
+        SegmentReplacementServiceAsyncStub,
     )
 
 logger = structlog.get_logger(__name__)
@@ -54,6 +63,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     def __init__(self) -> None:
         self._connection = Connection()
         self._made_stub: RemoteLogMetadataServiceAsyncStub | None = None
+        self._made_replacements: SegmentReplacementServiceAsyncStub | None = None
 
     async def configure(self, configs: Mapping[str, str]) -> None:
         """Connects; see `RemoteRoleConfig` for the keys.
@@ -61,7 +71,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         Raises:
             InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
-        self._made_stub = RemoteLogMetadataServiceStub(self._connection.open(configs))
+        channel = self._connection.open(configs)
+        self._made_stub = RemoteLogMetadataServiceStub(channel)
+        self._made_replacements = SegmentReplacementServiceStub(channel)
 
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
@@ -233,6 +245,32 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         answer = await call_unary(self._stub.SummarizePartitions, request)
         return summaries_from_pb(answer, len(partitions))
 
+    async def replacement_obstacle(
+        self, topic_id_partition: TopicIdPartition, *, compacts: bool
+    ) -> str:
+        """Implements the capability `SegmentReplacement`."""
+        request = replacement_pb.GetReplacementObstacleRequest(
+            topic_id_partition=convert.tip_to_pb(topic_id_partition), compacts=compacts
+        )
+        try:
+            return (await call_unary(self._replacements.GetReplacementObstacle, request)).obstacle
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
+            return "the metadata service is of an earlier release; finish the upgrade"
+
+    async def begin_replacement(self, replacement: Replacement) -> int:
+        """Implements the capability `SegmentReplacement`."""
+        request = replacement_pb.BeginReplacementRequest(replacement=replacement_to_pb(replacement))
+        return (await call_unary(self._replacements.BeginReplacement, request)).generation
+
+    async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
+        """Implements the capability `SegmentReplacement`."""
+        request = replacement_pb.CommitReplacementRequest(
+            replacement=replacement_to_pb(replacement), keep_inputs_ms=keep_inputs_ms
+        )
+        await call_unary(self._replacements.CommitReplacement, request)
+
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
@@ -353,3 +391,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         if self._made_stub is None:
             raise InvalidConfigurationError("not configured yet; call configure first")
         return self._made_stub
+
+    @property
+    def _replacements(self) -> SegmentReplacementServiceAsyncStub:
+        if self._made_replacements is None:
+            raise InvalidConfigurationError("not configured yet; call configure first")
+        return self._made_replacements

@@ -45,4 +45,5 @@ def _from_pb(summary: pb.PartitionSummary) -> PartitionSummary:
         oldest_timestamp_ms=summary.oldest_timestamp_ms,
         highest_end_offset=summary.highest_end_offset,
         highest_offsets={each.leader_epoch: each.offset for each in summary.highest_offsets},
+        generation=summary.generation,
     )

@@ -37,6 +37,27 @@ def _invalid(message: str) -> InvalidRequestError:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SegmentRewrite:
+    """What a segment that was made from other remote segments says about itself.
+
+    Attributes:
+        generation: allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0.
+        merges: the most times that any of its bytes was merged.
+        oldest_timestamp_ms: the lowest `age_mark_ms` of the brokers' copies that went into it.
+        deleted_below: batches below this log start offset were left out.
+        compacted_below: no earlier record has the key of a record below this offset; 0 if it was never compacted.
+        next_horizon_ms: when its first tombstone or marker may be removed; -1 if none waits.
+    """
+
+    generation: int = 0
+    merges: int = 0
+    oldest_timestamp_ms: int = -1
+    deleted_below: int = 0
+    compacted_below: int = 0
+    next_horizon_ms: int = -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteLogSegmentMetadata:
     """Metadata of one copy of a log segment, as in Kafka.
 
@@ -54,6 +75,7 @@ class RemoteLogSegmentMetadata:
             below the log start (KIP-107).
         custom_metadata: opaque bytes of the RemoteStorageManager, at most 128.
         txn_index_empty: True when the segment is known to have no aborted transaction.
+        rewrite: None for a broker's copy.
 
     Raises:
         InvalidRequestError: a value breaks one of these rules.
@@ -70,6 +92,7 @@ class RemoteLogSegmentMetadata:
     state: RemoteLogSegmentState = RemoteLogSegmentState.COPY_SEGMENT_STARTED
     custom_metadata: bytes | None = None
     txn_index_empty: bool = False
+    rewrite: SegmentRewrite | None = None
 
     def __post_init__(self) -> None:
         where = f"segment {self.segment_id.id}"
@@ -111,6 +134,21 @@ class RemoteLogSegmentMetadata:
     def topic_id_partition(self) -> TopicIdPartition:
         """The partition that the segment belongs to."""
         return self.segment_id.topic_id_partition
+
+    @property
+    def generation(self) -> int:
+        """See `SegmentRewrite`."""
+        return 0 if self.rewrite is None else self.rewrite.generation
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether compaction may have removed records from it."""
+        return self.rewrite is not None and self.rewrite.compacted_below > 0
+
+    @property
+    def age_mark_ms(self) -> int:
+        """The timestamp by which it expires: its newest record's, or else that of its last event."""
+        return self.max_timestamp_ms if self.max_timestamp_ms >= 0 else self.event_timestamp_ms
 
     def epoch_ranges(self) -> dict[int, tuple[int, int]]:
         """Leader epoch -> (first, last) offset in this segment, both inclusive."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
+from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
@@ -223,6 +224,7 @@ def _options(settings: GrpcClientSettings) -> list[tuple[str, Any]]:
         ("grpc.max_reconnect_backoff_ms", int(settings.reconnect_backoff_max_s * 1000)),
         # Retries at two levels multiply; ours honour RetryInfo.
         ("grpc.enable_retries", 0),
+        ("grpc.primary_user_agent", USER_AGENT),
         ("grpc.use_local_subchannel_pool", int(settings.private_connection)),
     ]
     if settings.tls is not None and settings.tls.server_name is not None:

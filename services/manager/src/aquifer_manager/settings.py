@@ -56,7 +56,7 @@ class ManagerSettings(ServiceSettings):
     broker_plaintext_ports: tuple[int, ...] = ()
     """JSON list of ports on which BrokerLogService is called without TLS or a token, while brokers move to TLS."""
     data_dir: Path = Path("/var/lib/aquifer/manager")
-    """Directory of the index cache and local remote indexes; rebuilt from the store if lost."""
+    """Directory of the index cache, local remote indexes and segments that are being rewritten; rebuilt from the store if lost."""
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
     """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type."""
@@ -86,6 +86,13 @@ class ManagerSettings(ServiceSettings):
     """Age at which an unfinished copy counts as abandoned; must exceed the upload timeout."""
     scrub_grace_ms: int = Field(default=600_000, ge=0)
     """Minimum age of a stored segment before a scrub reports it as extra."""
+
+    merge_segments: bool = True
+    """Whether small remote segments of diskless topics are merged."""
+    rewrite_max_bytes_per_second: int = Field(default=64 * 1024**2, ge=1)
+    """Rate limit for what merging and compaction read and write together."""
+    compaction_buffer_bytes: int = Field(default=320 * 1024**2, ge=1024)
+    """`log.cleaner.dedupe.buffer.size` for coordinated topics: one round takes a new key for every 32 bytes. Only what a round needs is allocated."""
 
     reader_threads: int = Field(default=10, ge=1, le=1000)
     """`remote.log.reader.threads`: maximum concurrent remote reads."""

@@ -32,6 +32,9 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
     add_RemoteStoreServiceServicer_to_server,
 )
+from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
+    add_SegmentReplacementServiceServicer_to_server,
+)
 from aquifer.metadata.v1.transaction_service_pb2_grpc import (
     add_TransactionServiceServicer_to_server,
 )
@@ -57,6 +60,7 @@ from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.metadata_topic import SqlMetadataTopicStore
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
+from aquifer_metadata.adapters.postgres.cluster.older_processes import record_older_processes
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
 from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
@@ -79,6 +83,7 @@ from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
+from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
@@ -97,6 +102,7 @@ from aquifer_metadata.servicer.kafka_cluster_servicer import KafkaClusterService
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
+from aquifer_metadata.servicer.segment_replacement_servicer import SegmentReplacementServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
 from aquifer_metadata.servicer.wal_metadata_servicer import WalMetadataServicer
 from aquifer_metadata.settings import MetadataSettings
@@ -147,12 +153,16 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 run_deadline_s=options.statement_timeout_ms / 1000,
             )
         )
+        older = OlderProcesses(partial(record_older_processes, database))
+        await stack.enter_async_context(
+            SupervisedLoop("older processes", older.flush, interval_s=2.0)
+        )
         server = GrpcServer(
             settings.grpc,
             name="metadata",
             probes={"postgresql": database.ping},
             endless_methods=_ENDLESS_METHODS,
-            guard=DatabaseGuard(detector),
+            guard=DatabaseGuard(detector, older),
         )
         server.add(add_DatabaseServiceServicer_to_server, DatabaseServicer(detector, positions))
         server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
@@ -205,6 +215,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,
             RemoteLogHistoryServicer(manager, manager.past, ownership),
+        )
+        server.add(
+            add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager)
         )
         kafka = KafkaClusterServicer(SqlKafkaClusters(database))
         server.add(add_KafkaClusterServiceServicer_to_server, kafka)

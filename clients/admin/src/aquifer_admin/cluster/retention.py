@@ -10,6 +10,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
+    DISKLESS_MODE,
     REMOTE_STORAGE_ENABLE,
     TOPIC_DEFINITIONS,
     parse_topic_defaults,
@@ -60,8 +61,9 @@ class Retention:
 
     @property
     def can_be_tiered(self) -> bool:
-        """False for a compacted topic, and for the metadata topic."""
-        return not self.is_compacted and STATE_CONFIG not in self.values
+        """False for a compacted topic that is not coordinated, and for the metadata topic."""
+        is_coordinated = self[DISKLESS_MODE] == "coordinator"
+        return (is_coordinated or not self.is_compacted) and STATE_CONFIG not in self.values
 
     @property
     def is_copied(self) -> bool:

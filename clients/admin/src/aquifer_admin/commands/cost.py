@@ -35,6 +35,12 @@ _MEASURED: Final = (
     Column(key="remote_bytes", header="IN SEGMENTS", show=as_bytes, justify="right"),
     Column(key="remote_segments", header="SEGMENTS", show=as_count, justify="right"),
 )
+_PENDING: Final = (
+    _TOPIC,
+    Column(key="unmerged_segments", header="UNMERGED SEGMENTS", show=as_count, justify="right"),
+    Column(key="uncompacted_bytes", header="UNCOMPACTED", show=as_bytes, justify="right"),
+    Column(key="replaced_bytes", header="REPLACED, NOT DELETED", show=as_bytes, justify="right"),
+)
 _ESTIMATED: Final = (
     _TOPIC,
     Column(
@@ -136,6 +142,12 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
         for each in costs.topics
     ]
     tables = [table("Measured: stored now", _MEASURED, measured)]
+    if pending := [
+        found._asdict() | {"topic": _name(each)}
+        for each in costs.topics
+        if (found := each.extents.pending) and any(found)
+    ]:
+        tables.append(table("Measured: awaiting merging and compaction", _PENDING, pending))
     texts = [*costs.notices, *costs.omissions]
     if rows := [_row(_name(each), each.estimate) for each in costs.topics if each.estimate]:
         total = [_total(rows, costs)] if len(rows) > 1 and costs.total_cost is not None else []
@@ -168,6 +180,7 @@ def _document(priced: TopicCost) -> Document:
         "apache_kafka": topic.is_apache_kafka,
         **({"cluster_id": topic.of_kafka.cluster_id} if topic.of_kafka else {}),
         "measured": _measured(priced),
+        "pending": topic.pending and topic.pending._asdict(),
         "estimated": priced.estimate and _estimated(priced.estimate),
         "no_estimate": priced.no_estimate and priced.no_estimate.value,
     }

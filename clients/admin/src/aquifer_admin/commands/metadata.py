@@ -46,6 +46,7 @@ _PARTITION = (
     Column(key="finish", header="FINISH", justify="right"),
     Column(key="known", header="KNOWN", justify="right"),
     Column(key="superseded", header="SUPERSEDED", justify="right"),
+    Column(key="retire", header="RETIRE", justify="right"),
     Column(key="add_bytes", header="BYTES TO ADD", show=as_bytes, justify="right"),
     Column(key="past_retention", header="PAST RETENTION", justify="right", bad=bool),
     Column(key="gaps", header="GAPS", wraps=True, bad=bool),

@@ -61,6 +61,14 @@ _EMPTY: Final = Extent(0, 0, 0)
 _NO_SEGMENTS: Final = RemoteUsage()
 
 
+class Pending(NamedTuple):
+    """What merging, compaction and the deletion of their inputs have yet to do; see the message `RemoteUsage`."""
+
+    unmerged_segments: int = 0
+    uncompacted_bytes: int = 0
+    replaced_bytes: int = 0
+
+
 class PartitionExtents(NamedTuple):
     """One partition. None means unknown; an extent that holds nothing has equal offsets.
 
@@ -90,6 +98,7 @@ class PartitionExtents(NamedTuple):
     untiered_bytes: int
     growth: Growth | None
     log: LogUsage | None
+    pending: Pending = Pending()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,6 +161,16 @@ class TopicExtents:
     def remote_segments(self) -> int | None:
         """Finished segments."""
         return _total(each.segments for each in self.partitions)
+
+    @property
+    def pending(self) -> Pending | None:
+        """None unless it is diskless."""
+        if self.kind not in (Kind.DISKLESS, Kind.COORDINATED):
+            return None
+        total = Pending(*map(sum, zip(*(each.pending for each in self.partitions), strict=True)))
+        if self.retention.is_compacted:
+            return total._replace(unmerged_segments=0)
+        return total._replace(uncompacted_bytes=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -390,6 +409,7 @@ def _partition(
         untiered_bytes,
         _growth(remote, log, end, untiered_bytes),
         log,
+        Pending._make(getattr(remote or _NO_SEGMENTS, each) for each in Pending._fields),
     )
 
 

@@ -275,7 +275,7 @@ class _Cluster:
             local_retention=load.tiered_settings.local if can_be_tiered else None,
             current=bills[topic.kind],
             untiered=bills[Kind.UNTIERED],
-            tiered=bills[Kind.TIERED] if can_be_tiered else None,
+            tiered=bills[Kind.TIERED] if can_be_tiered and not load.settings.is_compacted else None,
             diskless=bills[diskless] if can_be_tiered else None,
         )
 
@@ -396,7 +396,10 @@ def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
     """Bytes on disks and in the store. The topic's own kind is projected like the others."""
     rate, total = load.rate, load.settings.total
     if load.settings.is_compacted:
-        return sum(each.retained_bytes for each in rate.partitions) * load.replicas, 0
+        retained_bytes = sum(each.retained_bytes for each in rate.partitions)
+        if kind is Kind.COORDINATED:
+            return projected_bytes(rate, segment), retained_bytes
+        return retained_bytes * load.replicas, 0
     if kind is Kind.UNTIERED:
         return projected_bytes(rate, total, segment) * load.replicas, 0
     if kind in _DISKLESS:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from aquifer.manager.v1.remote_log_manager_service_pb2 import TASK_TYPE_REWRITE
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.wal import PinReason
 from aquifer_core.errors import AquiferError
@@ -51,8 +52,17 @@ def tiering_totals(listing: Listing) -> TieringTotals:
 
 
 def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding]:
-    """One each for partitions that fail, are paused and are overdue."""
-    if failures := {each.name: task for each in partitions if (task := each.failing_task)}:
+    """One each for partitions that fail, cannot be rewritten, are paused and are overdue."""
+    failures = {each.name: task for each in partitions if (task := each.failing_task)}
+    if stuck := {name: task for name, task in failures.items() if task.type == TASK_TYPE_REWRITE}:
+        (topic, _), first = next(iter(stuck.items()))
+        yield FindingCode.REWRITE_STUCK.found(
+            "tiering",
+            f"merging or compaction fails for {counted(len(stuck), 'partition')}: {first.last_error}",
+            f"it is retried, and nothing is lost. Ask `aquifer why {shell_arguments(topic)}`",
+            stuck,
+        )
+    if failures := {name: task for name, task in failures.items() if name not in stuck}:
         (topic, _), first = next(iter(failures.items()))
         yield FindingCode.TIERING_FAILING.found(
             "tiering",

@@ -37,6 +37,8 @@ def segment(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Document:
             for epoch, start in sorted(metadata.segment_leader_epochs.items())
         ],
         "txn_index_empty": metadata.txn_index_empty,
+        "generation": metadata.rewrite.generation,
+        "compacted": metadata.rewrite.compacted_below > 0,
     }
 
 

@@ -266,5 +266,6 @@ def _recorded(planned: PlannedSegments, refused: Container[str]) -> list[Segment
         each.metadata
         for segments in planned.values()
         for each in segments
-        if each.action is not Action.SUPERSEDED and each.metadata.segment_id.id not in refused
+        if each.action not in (Action.SUPERSEDED, Action.RETIRE)
+        and each.metadata.segment_id.id not in refused
     ]

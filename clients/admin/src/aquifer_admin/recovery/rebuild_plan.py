@@ -8,9 +8,12 @@ from typing import Final
 
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
+from aquifer_core.remote_log.replacement import outdated_segments
+from aquifer_rpc.convert import segment_metadata_from_pb
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+DELETING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
 
 # An older copy is assumed to be abandoned by its broker.
 ABANDONED_AFTER_MS: Final = 3_600_000
@@ -29,6 +32,8 @@ class Action(StrEnum):
     """Already in metadata, in any state: skip it."""
     SUPERSEDED = "superseded"
     """Covered by another segment of the same lineage: skip it. A scrub deletes it."""
+    RETIRE = "retire"
+    """Replaced by merging or compaction: record it as being deleted, which expiration completes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +42,12 @@ class PlannedSegment:
 
     stored: segment_pb2.StoredSegment
     action: Action
+    has_row: bool = False
+
+    @property
+    def is_known(self) -> bool:
+        """Whether metadata has it, in any state."""
+        return self.has_row or self.action in (Action.FINISH, Action.KNOWN)
 
     @property
     def metadata(self) -> segment_pb2.RemoteLogSegmentMetadata:
@@ -82,21 +93,46 @@ def plan_partition(
     if offline:
         stored_ids = {each.metadata.segment_id.id for each in stored}
         kept = [each for each in kept if each.segment_id.id in stored_ids]
+    outdated = _outdated(stored, rows, kept, offline)
+    kept = [each for each in kept if each.segment_id.id not in outdated]
     planned = []
     # For equal start offsets, the longer segment sorts first and supersedes the other.
     for each in sorted(stored, key=_longest_first):
         metadata = each.metadata
         row = rows.get(metadata.segment_id.id)
-        if row is not None:
+        if metadata.segment_id.id in outdated:
+            # Metadata retires a finished one when its replacement is finished. A running manager knows its own.
+            is_left = row is None or (offline and row.state == STARTED)
+            action = Action.RETIRE if is_left else Action.KNOWN
+        elif row is not None:
             action = _for_known(row, now_ms, offline)
-        elif any(_supersedes(other, metadata) for other in kept):
+        elif not metadata.HasField("rewrite") and any(
+            _supersedes(other, metadata) for other in kept
+        ):
             action = Action.SUPERSEDED
         else:
             action = Action.ADD
         if action in (Action.ADD, Action.FINISH):
             kept.append(metadata)
-        planned.append(PlannedSegment(stored=each, action=action))
+        planned.append(PlannedSegment(stored=each, action=action, has_row=row is not None))
     return planned
+
+
+def _outdated(
+    stored: Sequence[segment_pb2.StoredSegment],
+    rows: Mapping[str, segment_pb2.RemoteLogSegmentMetadata],
+    finished: Sequence[segment_pb2.RemoteLogSegmentMetadata],
+    offline: bool,
+) -> set[str]:
+    """The ids of the segments that a later generation replaces. One that metadata will never finish replaces nothing."""
+    candidates = {each.segment_id.id: each for each in finished}
+    for metadata in (each.metadata for each in stored):
+        row = rows.get(metadata.segment_id.id)
+        if row is None or (offline and row.state == STARTED):
+            candidates[metadata.segment_id.id] = metadata
+    if not any(each.HasField("rewrite") for each in candidates.values()):
+        return set()
+    return set(map(str, outdated_segments(map(segment_metadata_from_pb, candidates.values()))))
 
 
 def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, str]:
@@ -110,7 +146,9 @@ def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, st
 
 
 def _for_known(row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int, offline: bool) -> Action:
-    is_abandoned = offline or row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
+    is_old = row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
+    # A running manager rolls back the output of a rewrite, whose inputs are still there.
+    is_abandoned = offline or (is_old and not row.HasField("rewrite"))
     return Action.FINISH if row.state == STARTED and is_abandoned else Action.KNOWN
 
 

@@ -4,6 +4,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
@@ -13,6 +14,7 @@ from aquifer_core.errors import CorruptDataError, InvalidRequestError, Precondit
 from aquifer_admin.cluster.lookup import in_parallel, needs_postgresql, read_segments
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.rebuild_plan import (
+    DELETING,
     FINISHED,
     STARTED,
     Action,
@@ -105,11 +107,18 @@ async def write_segments(
     refused: dict[str, str] = {}
 
     async def write_partition(segments: Sequence[PlannedSegment]) -> None:
+        is_whole = True
         for segment in segments:
             try:
-                await _write(peer, segment)
+                if segment.action is not Action.RETIRE:
+                    await _write(peer, segment, FINISHED)
+                elif is_whole:
+                    # It is refused if metadata has deleted it already; a scrub then removes it.
+                    with suppress(PreconditionError):
+                        await _write(peer, segment, DELETING)
             except (PreconditionError, InvalidRequestError) as error:
                 refused[segment.metadata.segment_id.id] = error.message
+                is_whole = False
             advance(1)
 
     await in_parallel(write_partition(segments) for segments in missing.values())
@@ -117,13 +126,17 @@ async def write_segments(
 
 
 def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
-    return (each for each in segments if each.action in (Action.ADD, Action.FINISH))
+    """A segment is retired only after what replaces it is recorded."""
+    yield from (each for each in segments if each.action in (Action.ADD, Action.FINISH))
+    yield from (each for each in segments if each.action is Action.RETIRE)
 
 
-async def _write(peer: Metadata, segment: PlannedSegment) -> None:
+async def _write(
+    peer: Metadata, segment: PlannedSegment, state: segment_pb2.RemoteLogSegmentState.ValueType
+) -> None:
     """Write without a leader epoch, since there is no leader during a rebuild."""
     metadata = segment.metadata
-    if segment.action is Action.ADD:
+    if not segment.is_known:
         started = segment_pb2.RemoteLogSegmentMetadata()
         started.CopyFrom(metadata)
         started.state = STARTED
@@ -134,7 +147,7 @@ async def _write(peer: Metadata, segment: PlannedSegment) -> None:
         segment_id=metadata.segment_id,
         event_timestamp_ms=metadata.event_timestamp_ms,
         custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
-        state=FINISHED,
+        state=state,
         broker_id=metadata.broker_id,
         reason=_REASON,
     )

@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
+    COMPACTION_FEATURE,
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
@@ -383,6 +384,7 @@ class BrokerNode:
                 CHECKED_MARKERS_FEATURE,
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
+                COMPACTION_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),

@@ -84,7 +84,7 @@ def effective_log_config(
     """The configuration of a topic's logs. Never raises, so stored configs cannot keep a log closed.
 
     An invalid value falls back to its default. A topic that sets both compaction and tiering is
-    not tiered. If only the broker's default asks for compaction, the topic stays tiered, because
+    not tiered, unless it is coordinated. If only the broker's default asks for compaction, the topic stays tiered, because
     its remote data would otherwise be lost. Each case logs a warning. A fallback never deletes
     what the topic may be meant to keep: it pauses expiration instead. So does a default that is disputed,
     or that this broker does not share with the cluster, as before it registers.
@@ -117,7 +117,7 @@ def effective_log_config(
         must_keep |= not config.delete
         # `delete` with expiration paused still removes the local copies of remote segments.
         config = replace(config, cleanup_policy=LogConfig().cleanup_policy)
-    elif config.remote_storage_enable and config.compact:
+    elif config.remote_storage_enable and not config.tiered:
         logger.warning("compacted_topic_not_tiered", configs=dict(configs))
         config = replace(config, remote_storage_enable=False)
     return replace(config, aquifer_expiration_paused=True) if must_keep else config

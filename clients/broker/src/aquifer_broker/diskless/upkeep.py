@@ -60,7 +60,7 @@ class SegmentUpkeep:
         diskless, active_offset = log.diskless, log.active_base_offset
         diskless.raise_floor(self._view.wal_floor)
         limit_ms = self._segment_ms if active_offset else _first_limit_ms(log, self._segment_ms)
-        age_ms, floor = min(limit_ms, log.config.segment_ms), diskless.floor
+        age_ms, floor = min(limit_ms, log.config.max_segment_ms), diskless.floor
         has_obsolete = False
         for each in tuple(diskless.segments):
             if each.offsets[0] == active_offset:
@@ -70,7 +70,7 @@ class SegmentUpkeep:
                 ):
                     await log.roll_active()
             elif each.end_offset <= diskless.released_offset and each.newest_epoch <= floor:
-                if not self._is_cached(each):
+                if log.config.compact or not self._is_cached(each):
                     log.serve_remotely_below(each.end_offset)
                 has_obsolete = True
         if has_obsolete:

@@ -162,6 +162,11 @@ class Log(ABC):
         state = self._state
         state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
 
+    @property
+    def rewritable_below(self) -> int:
+        """Remote segments below this offset may be merged or compacted."""
+        return self.diskless.released_offset
+
     def serve_remotely_below(self, offset: int) -> None:
         """Raises the local log start to a released offset, because WAL files below it may be gone."""
         if offset > self._state.first_local_offset:

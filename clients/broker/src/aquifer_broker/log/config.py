@@ -64,14 +64,19 @@ class LogConfig:
         return "delete" in self.cleanup_policy
 
     @property
+    def max_segment_ms(self) -> int:
+        """How long a record may stay in the active segment, which is never compacted."""
+        return min(self.segment_ms, self.max_compaction_lag_ms if self.compact else LONG_MAX)
+
+    @property
     def is_coordinated(self) -> bool:
         """Whether the log is a copy of what a batch coordinator has ordered."""
         return self.diskless_mode == "coordinator"
 
     @property
     def tiered(self) -> bool:
-        """Whether the topic is tiered; a compacted one never is."""
-        return self.remote_storage_enable and not self.compact
+        """Whether the topic is tiered; a compacted one only if it is coordinated."""
+        return self.remote_storage_enable and (self.is_coordinated or not self.compact)
 
     @property
     def copied_to_remote(self) -> bool:

@@ -120,7 +120,7 @@ def active_segment(
     if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:
         idle_ms.append(max_timestamp_ms + retention_ms)
     if diskless_segment_ms is not None and diskless_since_ms is not None:
-        idle_ms.append(diskless_since_ms + min(diskless_segment_ms, config.segment_ms))
+        idle_ms.append(diskless_since_ms + min(diskless_segment_ms, config.max_segment_ms))
     return ActiveSegment(
         size_bytes=size_bytes,
         max_bytes=config.segment_bytes,

@@ -26,6 +26,7 @@ class PartitionSummary:
             -1 without segments.
         highest_end_offset: of all segments; -1: no segment.
         highest_offsets: by leader epoch, the highest offset ever finished.
+        generation: the highest of any finished segment; it rises whenever segments are replaced.
     """
 
     version: int
@@ -35,6 +36,7 @@ class PartitionSummary:
     oldest_timestamp_ms: int = -1
     highest_end_offset: int = -1
     highest_offsets: Mapping[int, int] = field(default_factory=dict)
+    generation: int = 0
 
 
 class SummariesUnsupportedError(InternalError):

@@ -8,6 +8,9 @@ from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 IDENTITY_HEADER: Final = "aquifer-cluster"
 """In the trailers of the metadata service, its database's identity. In a request, the identity that the caller has learned there."""
 
+USER_AGENT: Final = "aquifer-rewrites"
+"""In the user agent of every channel. Releases that do not know merged and compacted segments lack it."""
+
 USED_STORE: Final = (
     "the database is empty, but its bucket and key prefix already hold a cluster. If that cluster's database was lost,"
     f" {REBUILD_REMEDY}. To start another cluster beside it, run `aquifer store share`"

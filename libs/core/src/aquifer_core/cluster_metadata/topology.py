@@ -17,6 +17,7 @@ NO_LEADER: Final = -1
 REPLICATION_FEATURE: Final = "replication"
 LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
 COORDINATED_FEATURE: Final = "coordinated-topics"
+COMPACTION_FEATURE: Final = "coordinated-compaction"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"

@@ -67,7 +67,7 @@ _TABLE: Final = (
         "cleanup.policy",
         _LIST,
         ("delete",),
-        "`delete` applies retention. `compact` keeps the latest record of each key and excludes tiering. Both can be set.",
+        "`delete` applies retention. `compact` keeps the latest record of each key; of the tiered topics, only coordinated ones allow it. Both can be set.",
         validator=each_of("delete", "compact"),
         synonyms=("log.cleanup.policy",),
     ),
@@ -378,6 +378,11 @@ def is_coordinated(configs: Mapping[str, str]) -> bool:
     return configs.get(DISKLESS_MODE, "").strip() == "coordinator"
 
 
+def is_compacted_remotely(configs: Mapping[str, str]) -> bool:
+    """Whether managers compact the topic in the object store. A default never causes that."""
+    return is_coordinated(configs) and "compact" in configs.get("cleanup.policy", "")
+
+
 def diskless_mode(configs: Mapping[str, str]) -> str | None:
     """`leader` or `coordinator`; None unless the topic is diskless."""
     if not is_true(configs, DISKLESS_ENABLE):
@@ -432,6 +437,8 @@ def check_topic_configs(
                 metadata={"key": shortened(key), "value": shortened(text)},
             )
     _check_mode(configs, before)
+    if is_compacted_remotely(configs):
+        values["cleanup.policy"] = ()
     if may_have_placeholders(configs):
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
@@ -462,7 +469,10 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
 def _check_diskless(values: Mapping[str, Any]) -> None:
     subject = "a topic that is or was diskless"
     if "compact" in (policy := values.get("cleanup.policy", ())):
-        remedy = f"{subject} cannot be compacted; set cleanup.policy=delete"
+        remedy = (
+            f"{subject} can be compacted only with {DISKLESS_MODE}=coordinator and a cleanup.policy"
+            " of its own; set those, or cleanup.policy=delete"
+        )
         raise refusal("cleanup.policy", ",".join(sorted(policy)), remedy)
     for key, required, reason in (
         (REMOTE_STORAGE_ENABLE, True, "needs tiering to release its WAL files"),

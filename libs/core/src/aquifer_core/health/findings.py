@@ -57,6 +57,7 @@ class FindingCode(StrEnum):
     TIERING_FAILING = "tiering_failing", "warning", "Copies or deletions fail. Ask `aquifer why TOPIC`."
     TIERING_PAUSED = "tiering_paused", "warning", "Local logs grow until `aquifer partitions resume TOPIC`."
     TIERING_OVERDUE = "tiering_overdue", "warning", "Records have waited over an hour to be tiered. Ask `aquifer why TOPIC`."
+    REWRITE_STUCK = "rewrite_stuck", "warning", "Merging or compaction fails, or has been blocked for an hour, so erased values stay in the bucket. Ask `aquifer why TOPIC`."
     WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual. `aquifer wal` says why."
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", "The store refuses to delete some WAL files or mirror objects. Remove what locks them."
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish. Start its broker, or plan again."

@@ -73,6 +73,7 @@ class LogDescription:
         local_only_bytes: bytes above `highest_remote_offset`, the active segment included.
         retention_preview: None unless the query asked for it.
         active_segment: None if it is empty, the query asked for no segments, or the broker is of an earlier release.
+        released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from an earlier release.
     """
 
     topic_id_partition: TopicIdPartition
@@ -91,6 +92,7 @@ class LogDescription:
     local_segments: int = 0
     retention_preview: RetentionPreview | None = None
     active_segment: ActiveSegment | None = None
+    released_offset: int = 0
 
     def epoch_cache(self) -> LeaderEpochCache:
         """The lineage as a queryable cache."""

@@ -6,9 +6,24 @@ from aquifer_core.ids import TopicIdPartition
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RewriteConfig:
+    """The settings of a diskless topic by which its remote segments are merged and compacted."""
+
+    segment_bytes: int
+    segment_ms: int
+    index_interval_bytes: int
+    file_delete_delay_ms: int
+    compact: bool
+    delete_retention_ms: int
+    min_cleanable_dirty_ratio: float
+    min_compaction_lag_ms: int
+    max_compaction_lag_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TopicConfig:
     """Tiering settings of a topic, resolved against the broker's defaults. Negative retention is unlimited;
-    a local retention of -2 uses the total.
+    a local retention of -2 uses the total. Only a diskless topic has `rewrite`.
     """
 
     remote_storage_enable: bool = True
@@ -20,6 +35,7 @@ class TopicConfig:
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
     expiration_paused: bool = False
+    rewrite: RewriteConfig | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -131,7 +131,7 @@ class _Decision:
             return RetentionReason.LOG_START_OFFSET_BREACH
         if not valid:
             return None
-        if _age_mark_ms(segment) <= self._cut_off_ms:
+        if segment.age_mark_ms <= self._cut_off_ms:
             reason = RetentionReason.RETENTION_TIME
         elif 0 < self._excess_bytes >= freed_bytes:
             reason = RetentionReason.RETENTION_SIZE
@@ -195,12 +195,6 @@ def _deletion_order(segment: RemoteLogSegmentMetadata) -> tuple[int, int, bytes]
 
 def _is(segment: RemoteLogSegmentMetadata, state: RemoteLogSegmentState) -> bool:
     return segment.state is state
-
-
-def _age_mark_ms(segment: RemoteLogSegmentMetadata) -> int:
-    """Timestamp that determines a segment's age; falls back to its last event time."""
-    known = segment.max_timestamp_ms >= 0
-    return segment.max_timestamp_ms if known else segment.event_timestamp_ms
 
 
 def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _Segments:

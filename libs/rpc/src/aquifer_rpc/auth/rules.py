@@ -54,7 +54,7 @@ _SERVICES: Final = {
         "ServerReflectionInfo": Rule(_ALL),
     },
     "aquifer.storage.v1.RemoteStorageService": {
-        "CopyLogSegmentData": Rule(_BROKER),
+        "CopyLogSegmentData": Rule(_BROKER | _MANAGER),
         "FetchLogSegment": Rule(_BROKER | _MANAGER | _OPERATOR),
         "FetchRecords": Rule(_BROKER | _MANAGER | _OPERATOR),
         "FetchIndex": Rule(_BROKER | _MANAGER | _OPERATOR),
@@ -108,6 +108,11 @@ _SERVICES: Final = {
         "ListRemoteLogSegmentsAt": Rule(_ANY),
         "UpdateTaskPauses": Rule(_MANAGER | _OPERATOR, audited=True),
         "ListTaskPauses": Rule(_ANY),
+    },
+    "aquifer.metadata.v1.SegmentReplacementService": {
+        "GetReplacementObstacle": Rule(_ANY),
+        "BeginReplacement": Rule(_MANAGER, audited=True),
+        "CommitReplacement": Rule(_MANAGER, audited=True),
     },
     "aquifer.metadata.v1.RemoteStoreService": {
         "GetStoreBinding": Rule(_ANY),

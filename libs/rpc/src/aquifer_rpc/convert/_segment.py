@@ -1,11 +1,14 @@
 """Remote log segments: names, metadata, updates, states, index types, manifests."""
 
+from dataclasses import asdict, fields
+
 from aquifer.common.v1 import segment_pb2 as pb
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import (
     IndexType,
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
+    SegmentRewrite,
     StoredSegment,
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -81,6 +84,7 @@ def segment_id_from_pb(
 
 def segment_metadata_to_pb(metadata: RemoteLogSegmentMetadata) -> pb.RemoteLogSegmentMetadata:
     """Segment metadata to its message."""
+    rewrite = metadata.rewrite
     return pb.RemoteLogSegmentMetadata(
         segment_id=segment_id_to_pb(metadata.segment_id),
         start_offset=metadata.start_offset,
@@ -93,6 +97,7 @@ def segment_metadata_to_pb(metadata: RemoteLogSegmentMetadata) -> pb.RemoteLogSe
         segment_leader_epochs=metadata.segment_leader_epochs,
         custom_metadata=metadata.custom_metadata,
         txn_index_empty=metadata.txn_index_empty,
+        rewrite=None if rewrite is None else pb.SegmentRewrite(**asdict(rewrite)),
     )
 
 
@@ -118,6 +123,13 @@ def segment_metadata_from_pb(
         segment_leader_epochs=dict(message.segment_leader_epochs),
         custom_metadata=message.custom_metadata if message.HasField("custom_metadata") else None,
         txn_index_empty=message.txn_index_empty,
+        rewrite=_rewrite_from_pb(message.rewrite) if message.HasField("rewrite") else None,
+    )
+
+
+def _rewrite_from_pb(message: pb.SegmentRewrite) -> SegmentRewrite:
+    return SegmentRewrite(
+        **{each.name: getattr(message, each.name) for each in fields(SegmentRewrite)}
     )
 
 

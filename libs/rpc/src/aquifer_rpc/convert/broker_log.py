@@ -59,6 +59,7 @@ def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> 
         local_segments=log.local_segments,
         retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
         active_segment=_active_to_pb(log.active_segment) if log.active_segment else None,
+        released_offset=log.released_offset,
     )
 
 
@@ -68,6 +69,7 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
         return None
     return LogDescription(
         topic_id_partition=tip_from_pb(log.topic_id_partition),
+        released_offset=log.released_offset,
         leader=log.leader,
         leader_epoch=log.leader_epoch,
         log_start_offset=log.log_start_offset,

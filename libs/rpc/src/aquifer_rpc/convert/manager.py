@@ -1,10 +1,12 @@
 """Values that brokers and the manager share <-> messages of `aquifer.manager.v1`."""
 
+from dataclasses import asdict, fields
+
 from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
 from aquifer_rpc.convert._field import required
 from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
@@ -23,6 +25,7 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
         remote_log_retention_minutes=config.remote_log_retention_minutes,
         remote_log_retention_bytes=config.remote_log_retention_bytes,
         expiration_paused=config.expiration_paused,
+        rewrite=None if config.rewrite is None else common.RewriteConfig(**asdict(config.rewrite)),
     )
 
 
@@ -40,6 +43,13 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
         remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
         expiration_paused=config.expiration_paused,
+        rewrite=_rewrite_from_pb(config.rewrite) if config.HasField("rewrite") else None,
+    )
+
+
+def _rewrite_from_pb(message: common.RewriteConfig) -> RewriteConfig:
+    return RewriteConfig(
+        **{each.name: getattr(message, each.name) for each in fields(RewriteConfig)}
     )
 
 

@@ -84,7 +84,7 @@ OUTCOME: Final = Attribute(
 DIRECTION: Final = Attribute(key="aquifer.direction", doc="`sent` or `received`.")
 TASK: Final = Attribute(
     key="aquifer.task",
-    doc="Kind of a task: `copy`, `expiration`, `follower`, `partition_deletion`.",
+    doc="Kind of a task: `copy`, `expiration`, `follower`, `partition_deletion`, `rewrite`.",
 )
 WAL_FILE: Final = Attribute(key="aquifer.wal_file", doc="Name of a WAL file, as in `aquifer wal`.")
 ACKS: Final = Attribute(key="aquifer.kafka.acks", doc="The producer's `acks`; -1 is `all`.")
@@ -321,6 +321,20 @@ FETCH_ERRORS: Final = Metric(
     unit="{fetch}",
     kind=InstrumentKind.COUNTER,
     doc="Failed remote reads, excluding out-of-range offsets and rejections.",
+    attributes=(TOPIC,),
+)
+REWRITE_BYTES: Final = Metric(
+    name="aquifer.remote.rewrite.bytes",
+    unit="By",
+    kind=InstrumentKind.COUNTER,
+    doc="Bytes of the segments that merging and compaction wrote.",
+    attributes=(TOPIC,),
+)
+REWRITE_ERRORS: Final = Metric(
+    name="aquifer.remote.rewrite.errors",
+    unit="{error}",
+    kind=InstrumentKind.COUNTER,
+    doc="Failed runs of merging and compaction.",
     attributes=(TOPIC,),
 )
 DELETE_BYTES: Final = Metric(

@@ -32,6 +32,8 @@ _COUNTERS: Final = (
     semconv.DELETE_REQUESTS,
     semconv.DELETE_ERRORS,
     semconv.INDEX_ANSWERS,
+    semconv.REWRITE_BYTES,
+    semconv.REWRITE_ERRORS,
 )
 
 

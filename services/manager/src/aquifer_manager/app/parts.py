@@ -1,7 +1,12 @@
 """Assembles the manager's tasks, scheduler and operator queries."""
 
+import tempfile
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import IO
 
+from aquifer_core.capabilities.segment_replacement import SegmentReplacement
+from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.backoff import Backoff
 
@@ -20,6 +25,7 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import RetentionOverrides
 from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.follower_task import FollowerTask
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import ManagerParts
@@ -29,6 +35,10 @@ from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.partition_deletion_task import PartitionDeletionTask
 from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+from aquifer_manager.domain.rewrite.inputs import Inputs
+from aquifer_manager.domain.rewrite.replacer import Replacer
+from aquifer_manager.domain.rewrite.run import RewriteParts
+from aquifer_manager.domain.rewrite.task import RewriteTask
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
@@ -41,6 +51,8 @@ _LOOK_AHEAD_S = 1.0
 _CONFIRMED_INTERVALS = 3
 _CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
+_REWRITE_TIMEOUT_S = 24 * 3600.0
+"""A round of compaction reads a whole partition. Each of its calls has a deadline."""
 
 
 class PartsFactory:
@@ -77,6 +89,10 @@ class PartsFactory:
         self._indexes = indexes
         self._clock = clock
         self._telemetry = telemetry
+        self._require_store = require_store
+        self._overrides = RetentionOverrides(
+            minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
+        )
         self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
         self._logs = LeaderLogs(self._registry, brokers, metadata, summaries, indexes)
         self._idle_partitions = IdlePartitions(
@@ -120,8 +136,8 @@ class PartsFactory:
 
     def build(self) -> ManagerParts:
         """Build the components; call it once."""
-        expiration = self._expiration()
-        scheduler = self._scheduler(expiration)
+        expiration, rewrites = self._expiration(), self._rewrites()
+        scheduler = self._scheduler(expiration, rewrites)
         return ManagerParts(
             registry=self._registry,
             scheduler=scheduler,
@@ -142,6 +158,7 @@ class PartsFactory:
                 reading=ReadExplainer(self._storage, self._metadata),
                 pauses=self._pauses,
                 clock=self._clock,
+                rewrites=rewrites,
             ),
             pauses=self._pauses,
             clock=self._clock,
@@ -158,13 +175,40 @@ class PartsFactory:
             idle_partitions=self._idle_partitions,
             clock=self._clock,
             telemetry=self._telemetry,
-            overrides=RetentionOverrides(
-                minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
-            ),
+            overrides=self._overrides,
             copy_abandoned_after_ms=settings.copy_abandoned_after_ms,
         )
 
-    def _scheduler(self, expiration: ExpirationTask) -> Scheduler:
+    def _rewrites(self) -> RewriteTask | None:
+        settings, clock, metadata = self._settings, self._clock, self._metadata
+        if not isinstance(metadata, SegmentReplacement):
+            return None
+        quota = ByteQuota(
+            settings.rewrite_max_bytes_per_second, reason=ErrorReason.COPY_QUOTA, clock=clock
+        )
+        parts = RewriteParts(
+            registry=self._registry,
+            inputs=Inputs(self._storage, quota, clock),
+            replacer=Replacer(
+                metadata, self._storage, self._deletion, self._indexes, self._require_store
+            ),
+            scratch=self._scratch_file,
+            buffer_bytes=settings.compaction_buffer_bytes,
+            clock=clock,
+            telemetry=self._telemetry,
+        )
+        return RewriteTask(
+            parts,
+            self._logs,
+            metadata,
+            overrides=self._overrides,
+            may_merge=settings.merge_segments,
+        )
+
+    def _scratch_file(self) -> IO[bytes]:
+        return tempfile.TemporaryFile(dir=self._settings.data_dir)
+
+    def _scheduler(self, expiration: ExpirationTask, rewrites: RewriteTask | None) -> Scheduler:
         """Build the scheduler, with slot lending for stalled uploads and prefetching of describes."""
         runners = {
             TaskType.COPY: self._copy().run,
@@ -174,9 +218,15 @@ class PartsFactory:
             ).run,
             TaskType.PARTITION_DELETION: self._partition_deletion().run,
         }
+        lanes = dict.fromkeys(runners, _lane(self._settings))
+        if rewrites is not None:
+            runners[TaskType.REWRITE] = rewrites.run
+            lanes[TaskType.REWRITE] = replace(
+                _lane(self._settings), run_timeout_s=_REWRITE_TIMEOUT_S
+            )
         scheduler = Scheduler(
             runners,
-            dict.fromkeys(runners, _lane(self._settings)),
+            lanes,
             clock=self._clock,
             stop_grace_s=self._settings.stop_grace_ms / 1000,
             lent={TaskType.COPY: self._uploads.lent},

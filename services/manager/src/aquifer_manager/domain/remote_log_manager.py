@@ -182,7 +182,7 @@ class RemoteLogManager:
             InvalidRequestError: a dry run of a task other than expiration.
             AquiferError: the run failed.
         """
-        self._registry.require(tip)
+        self._registry.require(tip).work.rewrite_wait = None
         if dry_run and kind is not TaskType.EXPIRATION:
             raise InvalidRequestError("only expiration and scrub support a dry run")
         if dry_run:
@@ -199,7 +199,7 @@ class RemoteLogManager:
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> bool:
-        """Pauses copying and expiration; idempotent. See `PausedTasks.pause`."""
+        """Pauses copying, rewriting and expiration; idempotent. See `PausedTasks.pause`."""
         return await self._pauses.pause(targets, paused_by=paused_by, reason=reason)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> bool:

@@ -21,6 +21,9 @@ class RemoteUsage(NamedTuple):
     first_size_bytes: int
     first_end_offset: int
     first_timestamp_ms: int
+    unmerged_segments: int = 0
+    uncompacted_bytes: int = 0
+    replaced_bytes: int = 0
 
 
 class RemoteStore(Protocol):

@@ -9,8 +9,6 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, is_coordinated, is_true
 from aquifer_core.errors import InvalidConfigurationError
 
-from aquifer_metadata.domain.topic_config import list_items
-
 FIRST_ID: Final = 1_000_000_000
 # Ids stay below 2**30: Java clients name their connection to a coordinator 2**31 - 1 - id.
 _IDS: Final = 70_000_000
@@ -50,13 +48,6 @@ def with_default_mode(
     if is_coordinated(configs) or not are_all_stateless(brokers):
         return configs
     chosen = with_implied_mode(configs)
-    if "compact" in list_items(configs.get("cleanup.policy", "")):
-        raise refusal(
-            "cleanup.policy",
-            configs["cleanup.policy"],
-            f"{_ONLY_COORDINATED}, which cannot be compacted; add a broker with a disk, or keep every"
-            " record with cleanup.policy=delete and retention.ms=-1 (Kafka Streams: prefix both with 'topic.')",
-        )
     for key, fits in (
         (DISKLESS_ENABLE, is_true(chosen, DISKLESS_ENABLE)),
         (DISKLESS_MODE, is_coordinated(chosen)),

@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
 from aquifer_rpc.server.guard import GuardedCall
 
+from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.rollback import RollbackDetector
 
 T = TypeVar("T")
@@ -50,8 +51,9 @@ class DatabaseGuard:
     The database is compared after the handler as well as before it, because a failover may happen in between.
     """
 
-    def __init__(self, detector: RollbackDetector) -> None:
+    def __init__(self, detector: RollbackDetector, older: OlderProcesses | None = None) -> None:
         self._detector = detector
+        self._older = older
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         detector, is_admitted = self._detector, await self._admit(call)
@@ -98,6 +100,8 @@ class DatabaseGuard:
     async def _admit(self, call: GuardedCall) -> bool:
         headers = call.headers()
         await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
+        if self._older and self._older.watches(call.name) and not call.is_viewer:
+            self._older.note(call.name, headers.get("user-agent", ""), call.context.peer())
         text = "" if call.is_viewer else headers.get(POSITION_HEADER, "")
         seen = DatabasePosition.parse(text)
         caller = "" if seen is None else call.context.peer()

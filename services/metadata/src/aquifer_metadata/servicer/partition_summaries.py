@@ -34,4 +34,5 @@ def summary_to_pb(summary: PartitionSummary | None, known: int | None) -> pb.Par
             pb.EpochHighestOffset(leader_epoch=epoch, offset=offset)
             for epoch, offset in sorted(summary.highest_offsets.items())
         ],
+        generation=summary.generation,
     )

@@ -104,6 +104,9 @@ def _usage_to_pb(usage: RemoteUsage) -> pb.RemoteUsage:
         first_size_bytes=usage.first_size_bytes,
         first_end_offset=usage.first_end_offset,
         first_timestamp_ms=usage.first_timestamp_ms,
+        unmerged_segments=usage.unmerged_segments,
+        uncompacted_bytes=usage.uncompacted_bytes,
+        replaced_bytes=usage.replaced_bytes,
     )
 
 

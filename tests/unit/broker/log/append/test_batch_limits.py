@@ -10,7 +10,6 @@ import pytest
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.append.lanes import LARGE, MEDIUM, SMALL
 from aquifer_broker.log.append.request_work import RequestWork
-from aquifer_broker.log.compaction.batch_filter import BatchFilter
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError, RecordTooLargeError
 from aquifer_core.bounds import records as bounds
@@ -20,6 +19,7 @@ from aquifer_core.formats.batches.record_compression import compress_records
 from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.formats.batches.record_search import first_record_since
 from aquifer_core.formats.batches.snappy_framing import frame_snappy_blocks
+from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from fixtures.raw_batches import BASE_MS, raw_batch, records_at, repeated_record
 
 NONE, GZIP, SNAPPY, _, ZSTD = CompressionCodec

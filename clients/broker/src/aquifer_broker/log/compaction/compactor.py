@@ -12,6 +12,7 @@ import structlog
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.errors import AquiferError, CorruptIndexError, CorruptRecordError
 from aquifer_core.formats.batches.record_batch import RecordBatch, validate_crc
+from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from aquifer_core.formats.indexes.transaction_index import encode_entry
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.runtime.limits import TokenBucket
@@ -19,7 +20,6 @@ from aquifer_core.runtime.limits import TokenBucket
 from aquifer_broker.log.append.flush import flush_log
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path
-from aquifer_broker.log.compaction.batch_filter import BatchFilter
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.compaction.swap import STAGING_NAME, discard_staging, swap_segments
 from aquifer_broker.log.dirs.guard import LogGuard

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
-from aquifer_core.formats.indexes import offset_index, time_index, transaction_index
+from aquifer_core.formats.indexes import transaction_index
+from aquifer_core.formats.indexes.builder import IndexBuilder
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.segment import LogSegmentData
@@ -87,21 +88,15 @@ async def materialised_data(
 
 
 async def _indexes(segment: WalBatches, batches: range, interval_bytes: int) -> tuple[bytes, bytes]:
-    """The offset and time index, by the rule of `LogSegment.index_batch`."""
-    offsets, times = bytearray(), bytearray()
-    indexed_position, indexed_ms, newest = 0, -1, (-1, 0)
+    """The offset and time index."""
+    indexes = IndexBuilder(segment.offsets[batches.start], interval_bytes)
+    start = segment.logical_positions[batches.start]
     for number in batches:
         if not (number + 1) % _INDEXED_BATCHES:
             await asyncio.sleep(0)
-        position = segment.logical_positions[number] - segment.logical_positions[batches.start]
-        last_offset = segment.offsets[number + 1] - 1 - segment.offsets[batches.start]
-        if segment.max_timestamps[number] > newest[0]:
-            newest = (segment.max_timestamps[number], last_offset)
-        is_due = position - indexed_position > interval_bytes
-        if is_due:
-            offsets += offset_index.encode_entry(last_offset, position)
-            indexed_position = position
-        if (is_due or number == batches[-1]) and newest[0] > indexed_ms:
-            times += time_index.encode_entry(*newest)
-            indexed_ms = newest[0]
-    return bytes(offsets), bytes(times)
+        indexes.add(
+            segment.logical_positions[number] - start,
+            segment.offsets[number + 1] - 1,
+            segment.max_timestamps[number],
+        )
+    return indexes.finish()

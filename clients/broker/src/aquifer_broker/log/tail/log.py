@@ -67,6 +67,7 @@ class Tail(Log):
 
     Attributes:
         journal: Set if this broker can reach batch coordinators.
+        journal_released_offset: New tails start here. The home's own released offset can be ahead of it.
     """
 
     diskless: TailSegments
@@ -82,6 +83,7 @@ class Tail(Log):
         segments = TailSegments(state, TailSegment(0, clock.now_ms(), config), self._unfolded)
         super().__init__(state, clock, segments, TailUsage(state, segments))
         self.journal: Journal | None = None
+        self.journal_released_offset = 0
         self._on_rolled = on_rolled
         self._segments = segments.all
         self._writer = EntryWriter(state, self._segments, clock, self._roll)
@@ -117,6 +119,10 @@ class Tail(Log):
     @property
     def active_base_offset(self) -> int:
         return self._segments[-1].base_offset
+
+    @property
+    def rewritable_below(self) -> int:
+        return self.journal_released_offset
 
     def extend(self, entries: bytes, on_stored: OnStored | None = None) -> None:
         """See `EntryWriter.add`."""

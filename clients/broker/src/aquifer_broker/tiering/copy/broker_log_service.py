@@ -174,6 +174,7 @@ def _describe(
         local_segments=log.segment_count,
         retention_preview=log.preview_retention() if query.preview_retention else None,
         active_segment=active,
+        released_offset=log.rewritable_below,
     )
 
 

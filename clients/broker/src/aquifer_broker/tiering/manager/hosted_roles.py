@@ -1,10 +1,10 @@
 """Leader and follower roles of this broker's tiered partitions."""
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import fields, replace
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -71,4 +71,11 @@ class HostedRoles:
             expiration_paused=config.aquifer_expiration_paused,
             remote_log_retention_minutes=config.remote_log_retention_minutes,
             remote_log_retention_bytes=config.remote_log_retention_bytes,
+            rewrite=_rewrite_config(config) if config.diskless_enable else None,
         )
+
+
+def _rewrite_config(config: LogConfig) -> RewriteConfig:
+    return RewriteConfig(
+        **{each.name: getattr(config, each.name) for each in fields(RewriteConfig)}
+    )

@@ -129,6 +129,13 @@ class LogRestoration:
                 )
                 await self._restart(log, remote, admit)
         except _LOST as error:
+            async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
+                current = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
+            if current not in (None, segment):
+                raise RemoteStorageUnavailableError(
+                    f"the remote segment of {tip} with offset {offset} has just been replaced",
+                    reason=ErrorReason.NOT_READY,
+                ) from error
             log.losses.note_unreadable(offset, error.message)
             segment = None
         if segment is None:

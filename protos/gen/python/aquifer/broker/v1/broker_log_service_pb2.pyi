@@ -143,6 +143,7 @@ class LogDescription(_message.Message):
     LOCAL_SEGMENTS_FIELD_NUMBER: _builtins.int
     RETENTION_PREVIEW_FIELD_NUMBER: _builtins.int
     ACTIVE_SEGMENT_FIELD_NUMBER: _builtins.int
+    RELEASED_OFFSET_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
@@ -167,6 +168,8 @@ class LogDescription(_message.Message):
     """Bytes of the local log."""
     local_segments: _builtins.int
     """Number of local segments."""
+    released_offset: _builtins.int
+    """No replica of a diskless partition starts from a remote segment below it, so those may be rewritten. Earlier releases omit it."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -207,10 +210,11 @@ class LogDescription(_message.Message):
         local_segments: _builtins.int = ...,
         retention_preview: Global___RetentionPreview | None = ...,
         active_segment: Global___ActiveSegment | None = ...,
+        released_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__active_segment: _TypeAlias = _typing.Literal["active_segment"]  # noqa: Y015
     _WhichOneofArgType__active_segment: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment"]  # noqa: Y015

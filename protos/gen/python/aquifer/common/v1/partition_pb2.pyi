@@ -112,6 +112,7 @@ class TopicConfig(_message.Message):
     REMOTE_LOG_RETENTION_MINUTES_FIELD_NUMBER: _builtins.int
     REMOTE_LOG_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
     EXPIRATION_PAUSED_FIELD_NUMBER: _builtins.int
+    REWRITE_FIELD_NUMBER: _builtins.int
     remote_storage_enable: _builtins.bool
     """`remote.storage.enable`: whether segments of the topic are tiered."""
     retention_ms: _builtins.int
@@ -130,6 +131,10 @@ class TopicConfig(_message.Message):
     """`remote.log.retention.bytes`: overrides `retention_bytes` for remote segments when present."""
     expiration_paused: _builtins.bool
     """`aquifer.expiration.paused`: expiration deletes nothing; a dry run still reports what it would delete."""
+    @_builtins.property
+    def rewrite(self) -> Global___RewriteConfig:
+        """Present for a diskless topic."""
+
     def __init__(
         self,
         *,
@@ -142,10 +147,11 @@ class TopicConfig(_message.Message):
         remote_log_retention_minutes: _builtins.int | None = ...,
         remote_log_retention_bytes: _builtins.int | None = ...,
         expiration_paused: _builtins.bool = ...,
+        rewrite: Global___RewriteConfig | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "rewrite", b"rewrite"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "expiration_paused", b"expiration_paused", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "remote_log_copy_disable", b"remote_log_copy_disable", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "remote_storage_enable", b"remote_storage_enable", "retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "expiration_paused", b"expiration_paused", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "remote_log_copy_disable", b"remote_log_copy_disable", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "remote_storage_enable", b"remote_storage_enable", "retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms", "rewrite", b"rewrite"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remote_log_retention_bytes: _TypeAlias = _typing.Literal["remote_log_retention_bytes"]  # noqa: Y015
     _WhichOneofArgType__remote_log_retention_bytes: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes"]  # noqa: Y015
@@ -157,6 +163,60 @@ class TopicConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__remote_log_retention_minutes) -> _WhichOneofReturnType__remote_log_retention_minutes | None: ...
 
 Global___TopicConfig: _TypeAlias = TopicConfig  # noqa: Y015
+
+@_typing.final
+class RewriteConfig(_message.Message):
+    """The settings by which remote segments are merged and compacted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEGMENT_BYTES_FIELD_NUMBER: _builtins.int
+    SEGMENT_MS_FIELD_NUMBER: _builtins.int
+    INDEX_INTERVAL_BYTES_FIELD_NUMBER: _builtins.int
+    FILE_DELETE_DELAY_MS_FIELD_NUMBER: _builtins.int
+    COMPACT_FIELD_NUMBER: _builtins.int
+    DELETE_RETENTION_MS_FIELD_NUMBER: _builtins.int
+    MIN_CLEANABLE_DIRTY_RATIO_FIELD_NUMBER: _builtins.int
+    MIN_COMPACTION_LAG_MS_FIELD_NUMBER: _builtins.int
+    MAX_COMPACTION_LAG_MS_FIELD_NUMBER: _builtins.int
+    segment_bytes: _builtins.int
+    """`segment.bytes`."""
+    segment_ms: _builtins.int
+    """`segment.ms`."""
+    index_interval_bytes: _builtins.int
+    """`index.interval.bytes`."""
+    file_delete_delay_ms: _builtins.int
+    """`file.delete.delay.ms`."""
+    compact: _builtins.bool
+    """Whether `cleanup.policy` has `compact`."""
+    delete_retention_ms: _builtins.int
+    """`delete.retention.ms`."""
+    min_cleanable_dirty_ratio: _builtins.float
+    """`min.cleanable.dirty.ratio`."""
+    min_compaction_lag_ms: _builtins.int
+    """`min.compaction.lag.ms`."""
+    max_compaction_lag_ms: _builtins.int
+    """`max.compaction.lag.ms`."""
+    def __init__(
+        self,
+        *,
+        segment_bytes: _builtins.int = ...,
+        segment_ms: _builtins.int = ...,
+        index_interval_bytes: _builtins.int = ...,
+        file_delete_delay_ms: _builtins.int = ...,
+        compact: _builtins.bool = ...,
+        delete_retention_ms: _builtins.int = ...,
+        min_cleanable_dirty_ratio: _builtins.float = ...,
+        min_compaction_lag_ms: _builtins.int = ...,
+        max_compaction_lag_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "delete_retention_ms", b"delete_retention_ms", "file_delete_delay_ms", b"file_delete_delay_ms", "index_interval_bytes", b"index_interval_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_cleanable_dirty_ratio", b"min_cleanable_dirty_ratio", "min_compaction_lag_ms", b"min_compaction_lag_ms", "segment_bytes", b"segment_bytes", "segment_ms", b"segment_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RewriteConfig: _TypeAlias = RewriteConfig  # noqa: Y015
 
 @_typing.final
 class AbortedTransaction(_message.Message):

@@ -185,6 +185,7 @@ class RemoteLogSegmentMetadata(_message.Message):
     SEGMENT_LEADER_EPOCHS_FIELD_NUMBER: _builtins.int
     CUSTOM_METADATA_FIELD_NUMBER: _builtins.int
     TXN_INDEX_EMPTY_FIELD_NUMBER: _builtins.int
+    REWRITE_FIELD_NUMBER: _builtins.int
     start_offset: _builtins.int
     """First offset, inclusive."""
     end_offset: _builtins.int
@@ -213,6 +214,10 @@ class RemoteLogSegmentMetadata(_message.Message):
         leader whose log starts inside the segment reports a higher one.
         """
 
+    @_builtins.property
+    def rewrite(self) -> Global___SegmentRewrite:
+        """Present if the segment was made from other remote segments; absent for a broker's copy."""
+
     def __init__(
         self,
         *,
@@ -227,16 +232,59 @@ class RemoteLogSegmentMetadata(_message.Message):
         segment_leader_epochs: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         custom_metadata: _builtins.bytes | None = ...,
         txn_index_empty: _builtins.bool = ...,
+        rewrite: Global___SegmentRewrite | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "custom_metadata", b"custom_metadata", "segment_id", b"segment_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "custom_metadata", b"custom_metadata", "rewrite", b"rewrite", "segment_id", b"segment_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "broker_id", b"broker_id", "custom_metadata", b"custom_metadata", "end_offset", b"end_offset", "event_timestamp_ms", b"event_timestamp_ms", "max_timestamp_ms", b"max_timestamp_ms", "segment_id", b"segment_id", "segment_leader_epochs", b"segment_leader_epochs", "segment_size_bytes", b"segment_size_bytes", "start_offset", b"start_offset", "state", b"state", "txn_index_empty", b"txn_index_empty"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "broker_id", b"broker_id", "custom_metadata", b"custom_metadata", "end_offset", b"end_offset", "event_timestamp_ms", b"event_timestamp_ms", "max_timestamp_ms", b"max_timestamp_ms", "rewrite", b"rewrite", "segment_id", b"segment_id", "segment_leader_epochs", b"segment_leader_epochs", "segment_size_bytes", b"segment_size_bytes", "start_offset", b"start_offset", "state", b"state", "txn_index_empty", b"txn_index_empty"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__custom_metadata: _TypeAlias = _typing.Literal["custom_metadata"]  # noqa: Y015
     _WhichOneofArgType__custom_metadata: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__custom_metadata) -> _WhichOneofReturnType__custom_metadata | None: ...
 
 Global___RemoteLogSegmentMetadata: _TypeAlias = RemoteLogSegmentMetadata  # noqa: Y015
+
+@_typing.final
+class SegmentRewrite(_message.Message):
+    """What a merged or compacted segment says about itself."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    MERGES_FIELD_NUMBER: _builtins.int
+    OLDEST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    DELETED_BELOW_FIELD_NUMBER: _builtins.int
+    COMPACTED_BELOW_FIELD_NUMBER: _builtins.int
+    NEXT_HORIZON_MS_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    """Allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0."""
+    merges: _builtins.int
+    """The most times that any of its bytes was merged."""
+    oldest_timestamp_ms: _builtins.int
+    """The lowest max timestamp of the brokers' copies that went into it."""
+    deleted_below: _builtins.int
+    """Batches below this log start offset were left out."""
+    compacted_below: _builtins.int
+    """No earlier record has the key of a record below this offset; 0 if it was never compacted."""
+    next_horizon_ms: _builtins.int
+    """When its first tombstone or marker may be removed; -1 if none waits."""
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+        merges: _builtins.int = ...,
+        oldest_timestamp_ms: _builtins.int = ...,
+        deleted_below: _builtins.int = ...,
+        compacted_below: _builtins.int = ...,
+        next_horizon_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_below", b"compacted_below", "deleted_below", b"deleted_below", "generation", b"generation", "merges", b"merges", "next_horizon_ms", b"next_horizon_ms", "oldest_timestamp_ms", b"oldest_timestamp_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SegmentRewrite: _TypeAlias = SegmentRewrite  # noqa: Y015
 
 @_typing.final
 class RemoteLogSegmentMetadataUpdate(_message.Message):

@@ -39,6 +39,8 @@ class _TaskTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TaskType.Val
     """Deletes all remote data of a partition."""
     TASK_TYPE_SCRUB: _TaskType.ValueType  # 5
     """Compares metadata, listing and content."""
+    TASK_TYPE_REWRITE: _TaskType.ValueType  # 6
+    """Merges and compacts the remote segments of a diskless topic."""
 
 class TaskType(_TaskType, metaclass=_TaskTypeEnumTypeWrapper):
     """Task of a partition."""
@@ -55,6 +57,8 @@ TASK_TYPE_PARTITION_DELETION: TaskType.ValueType  # 4
 """Deletes all remote data of a partition."""
 TASK_TYPE_SCRUB: TaskType.ValueType  # 5
 """Compares metadata, listing and content."""
+TASK_TYPE_REWRITE: TaskType.ValueType  # 6
+"""Merges and compacts the remote segments of a diskless topic."""
 Global___TaskType: _TypeAlias = TaskType  # noqa: Y015
 
 class _WhyQuestion:
@@ -71,6 +75,8 @@ class _WhyQuestionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyQuesti
     """Why is the segment still in remote storage?"""
     WHY_QUESTION_UNREADABLE: _WhyQuestion.ValueType  # 3
     """Why is the segment unreadable?"""
+    WHY_QUESTION_NOT_REWRITTEN: _WhyQuestion.ValueType  # 4
+    """Why are the segments not merged or compacted?"""
 
 class WhyQuestion(_WhyQuestion, metaclass=_WhyQuestionEnumTypeWrapper):
     """The condition to explain."""
@@ -83,6 +89,8 @@ WHY_QUESTION_NOT_DELETED: WhyQuestion.ValueType  # 2
 """Why is the segment still in remote storage?"""
 WHY_QUESTION_UNREADABLE: WhyQuestion.ValueType  # 3
 """Why is the segment unreadable?"""
+WHY_QUESTION_NOT_REWRITTEN: WhyQuestion.ValueType  # 4
+"""Why are the segments not merged or compacted?"""
 Global___WhyQuestion: _TypeAlias = WhyQuestion  # noqa: Y015
 
 class _WhyReason:
@@ -183,6 +191,14 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     """The segment's key-encryption key is not in the key ring."""
     WHY_REASON_WAITING_FOR_COPY_QUOTA: _WhyReason.ValueType  # 44
     """The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
+    WHY_REASON_REWRITE_NOT_DUE: _WhyReason.ValueType  # 60
+    """Too few small segments are adjacent to merge them, or too little of a compacted topic is new. The message says what is awaited."""
+    WHY_REASON_REWRITE_DUE: _WhyReason.ValueType  # 61
+    """Segments are being merged or compacted, or will be in the next run."""
+    WHY_REASON_REWRITE_BLOCKED: _WhyReason.ValueType  # 62
+    """Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
+    WHY_REASON_REWRITE_FAILING: _WhyReason.ValueType  # 63
+    """Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
 
 class WhyReason(_WhyReason, metaclass=_WhyReasonEnumTypeWrapper):
     """Stable reason code of an explanation."""
@@ -279,6 +295,14 @@ WHY_REASON_ENCRYPTION_KEY_UNAVAILABLE: WhyReason.ValueType  # 43
 """The segment's key-encryption key is not in the key ring."""
 WHY_REASON_WAITING_FOR_COPY_QUOTA: WhyReason.ValueType  # 44
 """The copy is waiting for quota (`remote.log.manager.copy.max.bytes.per.second`)."""
+WHY_REASON_REWRITE_NOT_DUE: WhyReason.ValueType  # 60
+"""Too few small segments are adjacent to merge them, or too little of a compacted topic is new. The message says what is awaited."""
+WHY_REASON_REWRITE_DUE: WhyReason.ValueType  # 61
+"""Segments are being merged or compacted, or will be in the next run."""
+WHY_REASON_REWRITE_BLOCKED: WhyReason.ValueType  # 62
+"""Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
+WHY_REASON_REWRITE_FAILING: WhyReason.ValueType  # 63
+"""Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
 Global___WhyReason: _TypeAlias = WhyReason  # noqa: Y015
 
 @_typing.final
@@ -1374,7 +1398,7 @@ class TaskAction(_message.Message):
     HEALED_FIELD_NUMBER: _builtins.int
     DETAIL_FIELD_NUMBER: _builtins.int
     action: _builtins.str
-    """One of `copied`, `deleted`, `missing`, `extra`, `corrupt`."""
+    """One of `copied`, `deleted`, `merged`, `compacted`, `missing`, `extra`, `corrupt`."""
     reason: _builtins.str
     """A stable reason code. For scrubs: NOT_IN_STORE (missing); CHECKSUM_MISMATCH and the part
     (corrupt); for extra segments, DELETED_IN_METADATA, PARTITION_DELETED, NOT_IN_METADATA (proven

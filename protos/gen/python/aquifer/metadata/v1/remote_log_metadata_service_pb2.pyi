@@ -1280,6 +1280,7 @@ class PartitionSummary(_message.Message):
     OLDEST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     HIGHEST_END_OFFSET_FIELD_NUMBER: _builtins.int
     HIGHEST_OFFSETS_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Increases with every change of the partition; 0: nothing is known of it."""
     unchanged: _builtins.bool
@@ -1294,6 +1295,8 @@ class PartitionSummary(_message.Message):
     """Lowest max timestamp of any segment, using the event time where it is unknown; -1 without segments."""
     highest_end_offset: _builtins.int
     """Highest end offset of all segments; -1: no segment."""
+    generation: _builtins.int
+    """Highest generation of any finished segment; it rises whenever segments are replaced."""
     @_builtins.property
     def highest_offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochHighestOffset]:
         """By leader epoch, ascending."""
@@ -1309,10 +1312,11 @@ class PartitionSummary(_message.Message):
         oldest_timestamp_ms: _builtins.int = ...,
         highest_end_offset: _builtins.int = ...,
         highest_offsets: _abc.Iterable[Global___EpochHighestOffset] | None = ...,
+        generation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_earliest_log_offset", b"_earliest_log_offset", "earliest_log_offset", b"earliest_log_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earliest_log_offset", b"_earliest_log_offset", "earliest_log_offset", b"earliest_log_offset", "highest_end_offset", b"highest_end_offset", "highest_offsets", b"highest_offsets", "oldest_timestamp_ms", b"oldest_timestamp_ms", "segments", b"segments", "unchanged", b"unchanged", "unfinished_segments", b"unfinished_segments", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earliest_log_offset", b"_earliest_log_offset", "earliest_log_offset", b"earliest_log_offset", "generation", b"generation", "highest_end_offset", b"highest_end_offset", "highest_offsets", b"highest_offsets", "oldest_timestamp_ms", b"oldest_timestamp_ms", "segments", b"segments", "unchanged", b"unchanged", "unfinished_segments", b"unfinished_segments", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__earliest_log_offset: _TypeAlias = _typing.Literal["earliest_log_offset"]  # noqa: Y015
     _WhichOneofArgType__earliest_log_offset: _TypeAlias = _typing.Literal["_earliest_log_offset", b"_earliest_log_offset"]  # noqa: Y015

@@ -401,6 +401,9 @@ class RemoteUsage(_message.Message):
     FIRST_SIZE_BYTES_FIELD_NUMBER: _builtins.int
     FIRST_END_OFFSET_FIELD_NUMBER: _builtins.int
     FIRST_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    UNMERGED_SEGMENTS_FIELD_NUMBER: _builtins.int
+    UNCOMPACTED_BYTES_FIELD_NUMBER: _builtins.int
+    REPLACED_BYTES_FIELD_NUMBER: _builtins.int
     segments: _builtins.int
     """Number of segments."""
     size_bytes: _builtins.int
@@ -415,6 +418,12 @@ class RemoteUsage(_message.Message):
     """Offset after the first segment."""
     first_timestamp_ms: _builtins.int
     """Largest timestamp of the first segment, or the time of its copy if it has none."""
+    unmerged_segments: _builtins.int
+    """Brokers' copies that are small enough to be merged."""
+    uncompacted_bytes: _builtins.int
+    """Bytes of the segments that have records which compaction has not seen."""
+    replaced_bytes: _builtins.int
+    """Bytes of replaced segments that are still in the store. No other field counts them."""
     @_builtins.property
     def partition(self) -> _partition_pb2.TopicIdPartition:
         """The partition."""
@@ -430,10 +439,13 @@ class RemoteUsage(_message.Message):
         first_size_bytes: _builtins.int = ...,
         first_end_offset: _builtins.int = ...,
         first_timestamp_ms: _builtins.int = ...,
+        unmerged_segments: _builtins.int = ...,
+        uncompacted_bytes: _builtins.int = ...,
+        replaced_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "first_end_offset", b"first_end_offset", "first_size_bytes", b"first_size_bytes", "first_timestamp_ms", b"first_timestamp_ms", "partition", b"partition", "segments", b"segments", "size_bytes", b"size_bytes", "start_offset", b"start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "first_end_offset", b"first_end_offset", "first_size_bytes", b"first_size_bytes", "first_timestamp_ms", b"first_timestamp_ms", "partition", b"partition", "replaced_bytes", b"replaced_bytes", "segments", b"segments", "size_bytes", b"size_bytes", "start_offset", b"start_offset", "uncompacted_bytes", b"uncompacted_bytes", "unmerged_segments", b"unmerged_segments"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -23,6 +23,7 @@ from aquifer_manager.domain.explain.local import LocalSegment, explain_local, lo
 from aquifer_manager.domain.explain.reading import ReadExplainer
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.explain.remote import explain_not_deleted
+from aquifer_manager.domain.explain.rewrites import explain_rewrites
 from aquifer_manager.domain.partitions.assignment import Assignment, RegisteredPartition
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
@@ -30,6 +31,7 @@ from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import EffectiveRetention
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
+from aquifer_manager.domain.rewrite.task import RewriteTask
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
@@ -53,6 +55,7 @@ class Explainer:
         reading: ReadExplainer,
         pauses: PausedTasks,
         clock: Clock,
+        rewrites: RewriteTask | None = None,
     ) -> None:
         """`reading`: makes test reads."""
         self._registry = registry
@@ -64,9 +67,10 @@ class Explainer:
         self._reading = reading
         self._pauses = pauses
         self._clock = clock
+        self._rewrites = rewrites
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
-        """Explain the oldest local and remote segments, unfinished ones, and the first cold offset."""
+        """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and pending rewrites."""
         evidence = await self._collect_evidence(tip, MostOverdue())
         local = _oldest_local(evidence)
         unfinished = [each for each in evidence.chosen() if each.state is not _FINISHED]
@@ -76,6 +80,14 @@ class Explainer:
         log = evidence.log
         if not isinstance(log, Unknown) and log.log_start_offset < log.local_log_start_offset:
             answers.append(await self._reading.explain(tip, evidence, log.log_start_offset))
+        assignment = self._registry.observed_leader(tip)
+        if (
+            self._rewrites
+            and assignment
+            and assignment.config.rewrite
+            and not isinstance(log, Unknown)
+        ):
+            answers += await explain_rewrites(self._rewrites, assignment, evidence)
         return answers
 
     async def explain_offset(self, tip: TopicIdPartition, offset: int) -> list[Explanation]:

@@ -12,6 +12,7 @@ class WhyQuestion(IntEnum):
     STILL_LOCAL = 1
     NOT_DELETED = 2
     UNREADABLE = 3
+    NOT_REWRITTEN = 4
 
 
 class WhyReason(StrEnum):
@@ -65,6 +66,10 @@ class WhyReason(StrEnum):
     OBJECTS_CORRUPT = auto()
     ENCRYPTION_KEY_UNAVAILABLE = auto()
     WAITING_FOR_COPY_QUOTA = auto()
+    REWRITE_NOT_DUE = auto()
+    REWRITE_DUE = auto()
+    REWRITE_BLOCKED = auto()
+    REWRITE_FAILING = auto()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,7 @@
 """Finds remote segments in metadata, falling back to the local remote index.
 
-Index entries never go stale: leader epoch and offset identify the records, and a deleted segment is simply
-missing from the store. The index only lacks data past its end. Sequential read plans therefore use it when
+Leader epoch and offset identify the records, a deleted segment is simply missing from the store, and `RemoteIndexes`
+drops the entries of replaced ones. The index only lacks data past its end. Sequential read plans therefore use it when
 everything past its end is local. Other lookups use metadata, and the index only while metadata is
 unavailable.
 """

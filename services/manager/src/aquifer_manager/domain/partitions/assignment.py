@@ -52,4 +52,6 @@ class RegisteredPartition:
             keys.add(TaskKey(tip, TaskType.EXPIRATION))
             if not config.remote_log_copy_disable:
                 keys.add(TaskKey(tip, TaskType.COPY))
+            if config.rewrite is not None and not config.expiration_paused:
+                keys.add(TaskKey(tip, TaskType.REWRITE))
         return keys

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.partition_role import TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 
 
@@ -46,6 +47,22 @@ class IdlePlan:
     until_ms: int | None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RewriteWait:
+    """Nothing is to be merged or compacted until the config changes, or one of these is reached.
+
+    Attributes:
+        copied_segments: as counted in `PartitionWork`.
+        log_start_offset: a higher one matters from `trim_ms` on.
+    """
+
+    config: TopicConfig
+    copied_segments: int
+    until_ms: int
+    log_start_offset: int
+    trim_ms: int
+
+
 @dataclass(slots=True, kw_only=True)
 class PartitionWork:
     """In-memory state of one partition; survives leader changes but not restarts.
@@ -65,6 +82,7 @@ class PartitionWork:
         probing: the last copy failed, so one at a time is tried until one succeeds.
         reported_s: monotonic time at which the highest remote offset was last reported to the broker.
         idle_plan: retention has nothing to delete for now.
+        rewrite_blocked_ms: since when something has prevented a rewrite that is due.
         observed: last known state of the local log with its rolled segments, `observed_at_ms` by the wall clock.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
     """
@@ -84,6 +102,8 @@ class PartitionWork:
     probing: bool = False
     reported_s: float = float("-inf")
     idle_plan: IdlePlan | None = None
+    rewrite_wait: RewriteWait | None = None
+    rewrite_blocked_ms: int | None = None
     observed: LogDescription | None = None
     observed_at_ms: int = 0
     lagging: tuple[int, int] | None = None

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import inf
 from typing import TypeVar
 
 from aquifer_core.errors import CorruptIndexError
@@ -40,6 +41,7 @@ class IndexedPartition:
         copied: by start offset, segments copied here with their remote log indexes, not appended yet.
         nothing_until: no segment exists between the covered range and this offset.
         doubted: an offset whose segment a reader could not find; the entry may be stale.
+        version, generation: of the partition in metadata when the index was last compared with it, at `compared_s`.
         is_maintained: tasks set the target coverage, so readers need not.
         used_s: monotonic time of the last update or lookup.
     """
@@ -51,6 +53,9 @@ class IndexedPartition:
     copied: dict[int, tuple[RemoteLogSegmentMetadata, bytes]] = field(default_factory=dict)
     nothing_until: int = 0
     doubted: int | None = None
+    version: int | None = None
+    generation: int = 0
+    compared_s: float = -inf
     is_maintained: bool = False
     used_s: float = 0.0
     failures: int = 0

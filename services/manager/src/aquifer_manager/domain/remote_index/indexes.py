@@ -6,12 +6,16 @@ store, so no task waits for it. A lost index is rebuilt from metadata and the st
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Final, TypeVar
 
 import structlog
+from aquifer_core.capabilities.partition_summary import PartitionSummaries
 from aquifer_core.capabilities.segment_listings import segments_from
-from aquifer_core.errors import CorruptIndexError
+from aquifer_core.capabilities.segment_replacement import SegmentReplacement
+from aquifer_core.errors import AquiferError, CorruptIndexError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
@@ -23,6 +27,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.remote_index.indexed_partition import Coverage, IndexedPartition
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
+from aquifer_manager.domain.remote_index.replacements import changed_generations, cut_replaced
 from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
@@ -35,6 +40,8 @@ _KEPT_BYTES: Final = 1 << 16
 _ALL_KEPT_BYTES: Final = 32 << 20  # bounds the backlog if the disk fails; the store has them too
 _TURN_S: Final = 30.0
 _EVICT_INTERVAL_S: Final = 3600.0
+_COMPARE_INTERVAL_S: Final = 10.0
+_COMPARED_FOR_S: Final = 30.0
 
 T = TypeVar("T")
 
@@ -59,6 +66,10 @@ class RemoteIndexes:
             unused_for_s: indexes unused for this long are deleted.
         """
         self._metadata = metadata
+        can_replace = isinstance(metadata, SegmentReplacement)
+        self._summaries = (
+            metadata if can_replace and isinstance(metadata, PartitionSummaries) else None
+        )
         self._storage = storage
         self._store = store
         self._clock = clock
@@ -120,9 +131,19 @@ class RemoteIndexes:
             partition.wanted = replace(partition.wanted, highest_offset=highest)
             self._behind[tip] = None
 
+    def replaced(self, output: RemoteLogSegmentMetadata, index: bytes | None) -> None:
+        """Records a segment that this manager has put in the place of others."""
+        partition = self._partition(output.topic_id_partition)
+        partition.compared_s = -inf
+        for start_offset in list(partition.copied):
+            if output.start_offset <= start_offset <= output.end_offset:
+                self._take(partition, start_offset)
+        self.copied(output, index)
+
     async def update(self) -> None:
         """Updates the indexes. A failing partition backs off without blocking the others."""
         await self._evict_unused()
+        await self._follow_replacements()
         limit = asyncio.Semaphore(_AT_ONCE)
 
         async def turn(tip: TopicIdPartition) -> None:
@@ -143,9 +164,14 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     def is_at_hand(self, tip: TopicIdPartition) -> bool:
-        """Whether `read` returns immediately: the index is open and idle."""
+        """Whether `read` returns immediately: the index is open and idle, and was recently found free of replaced segments."""
         partition = self._partitions.get(tip)
-        return partition is not None and partition.is_at_hand
+        if partition is None or not partition.is_at_hand:
+            return False
+        return (
+            self._summaries is None
+            or self._clock.monotonic_s() - partition.compared_s < _COMPARED_FOR_S
+        )
 
     def has(self, tip: TopicIdPartition) -> bool:
         """Whether an index may be available to `read`."""
@@ -182,6 +208,35 @@ class RemoteIndexes:
         )
         if wanted != partition.wanted:
             partition.wanted = wanted
+            self._behind[partition.topic_id_partition] = None
+
+    async def _follow_replacements(self) -> None:
+        now_s = self._clock.monotonic_s()
+        due = [
+            each
+            for each in self._partitions.values()
+            if now_s - each.compared_s >= _COMPARE_INTERVAL_S
+        ]
+        if self._summaries is None or not due:
+            return
+        try:
+            async with asyncio.timeout(_TURN_S):
+                for partition, generation in await changed_generations(self._summaries, due, now_s):
+                    await self._cut_replaced(partition, generation, now_s)
+        except (AquiferError, TimeoutError) as error:
+            logger.debug("remote_indexes_not_compared", error=repr(error))
+
+    async def _cut_replaced(
+        self, partition: IndexedPartition, generation: int, now_s: float
+    ) -> None:
+        for start_offset, (segment, _) in list(partition.copied.items()):
+            if segment.generation != generation:
+                self._take(partition, start_offset)
+        with suppress(CorruptIndexError, OSError):  # the turn that follows reports it
+            await cut_replaced(self._metadata, partition)
+            partition.generation, partition.compared_s = generation, now_s
+        partition.nothing_until = 0
+        if partition.wanted is not None:
             self._behind[partition.topic_id_partition] = None
 
     async def _turn(self, tip: TopicIdPartition) -> None:

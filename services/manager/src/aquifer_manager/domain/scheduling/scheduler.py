@@ -15,7 +15,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskSt
 logger = structlog.get_logger(__name__)
 
 _RESTART_PAUSE_S: Final = 1.0
-_PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION})
+_PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION, TaskType.REWRITE})
 
 
 class Scheduler:
@@ -38,7 +38,7 @@ class Scheduler:
             stop_grace_s: runs still in progress this long after the end began are cancelled.
             lent: lent slots by task type (see `TaskLane`).
             on_asked: called with partitions whose tasks are triggered by a change.
-            gate: blocks copying and expiration of paused partitions.
+            gate: blocks copying, rewriting and expiration of paused partitions.
         """
         self._on_asked = on_asked
         lent = lent or {}
@@ -94,7 +94,8 @@ class Scheduler:
         """Makes tasks due; unknown ones are ignored."""
         for key in keys:
             self._on_asked(key.topic_id_partition)
-            self._lanes[key.type].due_now(key)
+            if key.type in self._lanes:
+                self._lanes[key.type].due_now(key)
 
     async def run_now(self, key: TaskKey) -> TaskOutcome:
         """Runs a task now, paused or not, and returns its result.

@@ -15,6 +15,7 @@ class TaskType(IntEnum):
     FOLLOWER = 3
     PARTITION_DELETION = 4
     SCRUB = 5
+    REWRITE = 6
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -39,6 +40,8 @@ class ActionKind(StrEnum):
 
     COPIED = "copied"
     DELETED = "deleted"
+    MERGED = "merged"
+    COMPACTED = "compacted"
     MISSING = "missing"
     EXTRA = "extra"
     CORRUPT = "corrupt"
@@ -67,6 +70,7 @@ class Deferral(StrEnum):
 
     BROKER_SLOTS = "broker places"
     COPY_QUOTA = "copy quota"
+    COMPACTION_MEMORY = "compaction memory"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

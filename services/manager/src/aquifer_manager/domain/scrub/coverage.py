@@ -19,10 +19,11 @@ class Coverage:
         self._open = {epoch: [each] for epoch, each in segment.epoch_ranges().items()}
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Subtracts another stored segment, if it is finished."""
+        """Subtracts another stored segment, if it is finished. One of an earlier generation may have records that were removed since."""
         if (
             other.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
             or other.segment_id == self.segment.segment_id
+            or other.generation < self.segment.generation
         ):
             return
         for epoch, taken in other.epoch_ranges().items():

@@ -220,6 +220,8 @@ class ScrubRepair:
 
 def _local_segment(log: LogDescription, segment: RemoteLogSegmentMetadata) -> RolledSegment | None:
     """The local segment with the same records: same offsets, same size, same leader epochs."""
+    if segment.is_compacted:
+        return None
     for local in log.segments:
         if (local.base_offset, local.end_offset, local.size_bytes) == (
             segment.start_offset,

@@ -39,6 +39,8 @@ remote_log_partition = Table(
     Column("delete_broker_id", Integer),
     Column("history_from_version", BigInteger),
     Column("history_from_ms", BigInteger),
+    # The last one allotted. Only the replacement that has it can be committed.
+    Column("generation", BigInteger, nullable=False, server_default="0"),
     # Nearly always empty, whatever the number of partitions and of those that were deleted.
     Index(
         "remote_log_partition_deleting",
@@ -69,6 +71,9 @@ remote_log_segment = Table(
     Column("version", BigInteger, nullable=False),
     Column("created_at_ms", BigInteger, nullable=False),
     Column("updated_at_ms", BigInteger, nullable=False),
+    Column("rewrite", JSONB(none_as_null=True)),
+    # Retention leaves a replaced segment until then.
+    Column("kept_until", DateTime(timezone=True)),
     Index("remote_log_segment_by_offset", "topic_id", "partition", "start_offset", "segment_id"),
     Index("remote_log_segment_by_version", "topic_id", "partition", "version"),
     Index("remote_log_segment_deleting", "segment_id", postgresql_where=text("state = 2")),
@@ -221,6 +226,13 @@ clock_skew = Table(
     Column("process", Text, primary_key=True),
     Column("skew_ms", BigInteger, nullable=False),
     Column("reported_at", DateTime(timezone=True), nullable=False),
+)
+
+older_process = Table(
+    "older_process",
+    metadata,
+    Column("caller", Text, primary_key=True),
+    Column("seen_at", DateTime(timezone=True), nullable=False),
 )
 
 topic = Table(

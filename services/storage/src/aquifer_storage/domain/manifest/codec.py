@@ -4,29 +4,33 @@ import base64
 import hashlib
 import json
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Final
 
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog
 from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 
-FORMAT_VERSION: Final = 2
+FORMAT_VERSION: Final = 3
 """The newest readable version. Version 1 is written where possible, for older services."""
 LARGEST_MARK_BYTES: Final = 512
 """Size threshold: failed-copy markers are smaller, manifests larger."""
 _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
+_COMPACTED: Final = 3
+"""With or without a bundle. An older service must not take the segment for a full copy."""
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _MAX_LOG_BYTES: Final = 1 << 62
 """The sizes of a segment's objects must add up within 64 bits."""
 _ABANDONED: Final = "abandoned"
 _BUNDLE: Final = "bundle"
+_REWRITE: Final = "rewrite"
 _OWNER: Final = "owner"
 _ENCRYPTION: Final = "encryption"
 """The last field before there were checksums."""
@@ -38,8 +42,9 @@ def encode_manifest(manifest: Manifest) -> bytes:
     """Encode a manifest; equal manifests give equal bytes."""
     log = manifest.log
     bundle = manifest.bundle
+    version = _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE
     document: dict[str, object] = {
-        "format_version": _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE,
+        "format_version": _COMPACTED if manifest.metadata.is_compacted else version,
         "writer_version": manifest.writer_version,
         "metadata": _metadata_document(manifest.metadata),
         "log": {
@@ -109,11 +114,12 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
         return None
     try:
         parts = _decode_parts(fields.fields("indexes"))
+        has_bundle = version == _WITH_BUNDLE or (version == _COMPACTED and fields.has(_BUNDLE))
         return Manifest(
             metadata=_decode_metadata(fields.fields("metadata")),
             log=_decode_log(fields.fields("log")),
             parts=parts,
-            bundle=_decode_bundle(fields, parts) if version == _WITH_BUNDLE else None,
+            bundle=_decode_bundle(fields, parts) if has_bundle else None,
             writer_version=fields.text("writer_version"),
             encryption=_decode_encryption(fields),
             owner=_decode_owner(fields.fields(_OWNER)) if fields.has(_OWNER) else None,
@@ -144,6 +150,7 @@ def _metadata_document(metadata: RemoteLogSegmentMetadata) -> dict[str, object]:
         "state": metadata.state.name,
         "custom_metadata": None if custom is None else custom.hex(),
         "txn_index_empty": metadata.txn_index_empty,
+        **({} if metadata.rewrite is None else {_REWRITE: asdict(metadata.rewrite)}),
     }
 
 
@@ -168,6 +175,18 @@ def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
         state=fields.member("state", RemoteLogSegmentState),
         custom_metadata=fields.hex_or_none("custom_metadata"),
         txn_index_empty=fields.boolean("txn_index_empty"),
+        rewrite=_decode_rewrite(fields.fields(_REWRITE)) if fields.has(_REWRITE) else None,
+    )
+
+
+def _decode_rewrite(fields: JsonFields) -> SegmentRewrite:
+    return SegmentRewrite(
+        generation=fields.integer("generation", minimum=0),
+        merges=fields.int32("merges", minimum=0),
+        oldest_timestamp_ms=fields.integer("oldest_timestamp_ms"),
+        deleted_below=fields.integer("deleted_below"),
+        compacted_below=fields.integer("compacted_below"),
+        next_horizon_ms=fields.integer("next_horizon_ms"),
     )
 
 

@@ -19,6 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import broker_claims
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition, move_homes
 from aquifer_metadata.adapters.postgres.cluster.rows import (
@@ -110,6 +111,7 @@ class SqlBrokerStore:
             found = await self._find(connection, broker_.broker_id, lock=True)
             if found is not None and found.incarnation == broker_.incarnation and found.alive:
                 return await self._registered_again(changes, found, broker_)
+            await check_may_register(connection, broker_)
             if found is not None:
                 _refuse_older(found, broker_)
                 stateless.check_successor(broker_, broker_from_row(found))

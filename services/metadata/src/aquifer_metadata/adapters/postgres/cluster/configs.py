@@ -17,6 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
 from aquifer_metadata.adapters.postgres.cluster.defaults import compare_defaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
@@ -76,6 +77,7 @@ class SqlConfigStore:
                 configs = configs_to_store(configs, before, {change.key for change in changes})
                 check_protected_configs(before, configs)
                 defaults.check(configs, before)
+                await check_may_compact(connection, configs, before)
                 await self._switch_tiering(
                     connection,
                     resource.name,

@@ -23,6 +23,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_export
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
@@ -89,6 +90,7 @@ class SqlMetadataTopicStore:
                     " To change that, run `aquifer metadata export --bootstrap-server HOST:PORT` afterwards"
                 )
             await _check_name(connection, new.name)
+            await check_may_export(connection)
             if not validate_only:
                 await self._insert(changes, new, TopicState.NEW)
 
@@ -106,6 +108,7 @@ class SqlMetadataTopicStore:
                     await connection.execute(delete(table).filter_by(topic_id=topic_id))
                 changes.deleted_topic_ids.add(topic_id)
             await _check_name(connection, new.name)
+            await check_may_export(connection)
             await self._insert(changes, new, TopicState.EXPORTING)
 
         await self._change(work)

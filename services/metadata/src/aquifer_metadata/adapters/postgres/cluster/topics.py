@@ -30,6 +30,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
@@ -220,6 +221,7 @@ class SqlTopicStore:
             new = replace(new, configs=configs_to_store(new.configs))
             creation.defaults.check(new.configs)
             check_protected_configs({}, new.configs)
+            await check_may_compact(connection, new.configs, {})
             if (recovered := await _find_recovered(connection, new)) is not None:
                 return await _configure_recovered(creation, recovered, given)
             _refuse_existing(creation.taken, new.name)
@@ -372,13 +374,19 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
 
 
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:
-    """Pauses expiration if existing remote segments would fall under the default retention."""
-    if new.topic_id is not None and "retention.ms" not in new.configs:
+    """Pauses expiration if existing remote segments would fall under a default: the retention, or for compacted ones the policy."""
+    if new.topic_id is None:
+        return dict(new.configs)
+    at_risk = []
+    if "retention.ms" not in new.configs:
         uses_topic = await connection.scalar(STATE_IN_USE)
         evidence = remote_log_partition if uses_topic else remote_log_segment
-        has_segments = exists().where(evidence.c.topic_id == to_uuid(new.topic_id))
-        if await connection.scalar(select(has_segments)):
-            return {EXPIRATION_PAUSED: "true", **new.configs}
+        at_risk = [evidence.c.topic_id == to_uuid(new.topic_id)]
+    elif "cleanup.policy" not in new.configs:
+        is_compacted = remote_log_segment.c.rewrite["compacted_below"].astext != "0"
+        at_risk = [remote_log_segment.c.topic_id == to_uuid(new.topic_id), is_compacted]
+    if at_risk and await connection.scalar(select(exists().where(*at_risk))):
+        return {EXPIRATION_PAUSED: "true", **new.configs}
     return dict(new.configs)
 
 

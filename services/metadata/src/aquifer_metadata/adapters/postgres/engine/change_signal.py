@@ -29,6 +29,8 @@ CLUSTER = "cluster"
 """Key of changes of the cluster metadata."""
 
 _CHANNEL = "aquifer_metadata_change"
+OLDER_LISTEN = f'LISTEN "{_CHANNEL}"'
+"""How `pg_stat_activity` shows a service that does not know rewritten segments."""
 _MAX_PAYLOAD_BYTES = 7900
 _ANY = "*"
 
@@ -139,7 +141,9 @@ class ChangeSignal:
                 logger.info("transaction_pooling", changes_of_other_replicas="polled")
                 await connection.close()
                 await asyncio.Event().wait()
-            await connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(_CHANNEL)))
+            await connection.execute(
+                sql.SQL("LISTEN {} -- rewrites").format(sql.Identifier(_CHANNEL))
+            )
             # Notifications sent while disconnected are lost.
             self._wake([_ANY])
             async for notification in connection.notifies():

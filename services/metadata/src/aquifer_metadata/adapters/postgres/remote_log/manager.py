@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
+from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import UnavailableError
@@ -31,6 +32,7 @@ from aquifer_metadata.adapters.postgres.remote_log.lookups import RemoteLogLooku
 from aquifer_metadata.adapters.postgres.remote_log.pruning import RemoteLogPruning
 from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
 from aquifer_metadata.adapters.postgres.remote_log.reads import RemoteLogReads
+from aquifer_metadata.adapters.postgres.remote_log.replacements import SqlReplacements
 from aquifer_metadata.adapters.postgres.remote_log.retention import RemoteLogRetention
 from aquifer_metadata.adapters.postgres.remote_log.runs import RemoteLogRuns
 from aquifer_metadata.adapters.postgres.remote_log.summaries import RemoteLogSummaries
@@ -80,6 +82,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._retention = RemoteLogRetention(database)
         self._summaries = RemoteLogSummaries(database)
         self._writes = RemoteLogWrites(database, signal, clock, trace_id)
+        self._replacements = SqlReplacements(database, signal, clock, trace_id)
         self._deletions = RemoteLogDeletions(
             database, clock, page_size=page_size, undelete_grace_ms=undelete_grace_ms
         )
@@ -171,6 +174,17 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
         return await self._summaries.of(partitions)
+
+    async def replacement_obstacle(
+        self, topic_id_partition: TopicIdPartition, *, compacts: bool
+    ) -> str:
+        return await self._replacements.replacement_obstacle(topic_id_partition, compacts=compacts)
+
+    async def begin_replacement(self, replacement: Replacement) -> int:
+        return await self._replacements.begin_replacement(replacement)
+
+    async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
+        await self._replacements.commit_replacement(replacement, keep_inputs_ms=keep_inputs_ms)
 
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""

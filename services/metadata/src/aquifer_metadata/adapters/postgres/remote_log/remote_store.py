@@ -10,6 +10,7 @@ from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, Unav
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN
+from aquifer_core.remote_log.replacement import FAN_IN, MAX_REWRITTEN_BYTES
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import Row, TextClause, text
@@ -87,14 +88,20 @@ _FINISHED_SEGMENTS: Final = f"""remote_log_segment s
 _USAGE: Final = text(f"""
 SELECT p.topic_id, p.topic, p.partition, total.segments, coalesce(total.size_bytes, 0), coalesce(oldest.start_offset, 0),
   coalesce(total.end_offset + 1, 0), coalesce(oldest.segment_size_bytes, 0), coalesce(oldest.end_offset + 1, 0),
-  coalesce(nullif(oldest.max_timestamp_ms, -1), oldest.event_timestamp_ms, 0)
+  coalesce(nullif(oldest.max_timestamp_ms, -1), oldest.event_timestamp_ms, 0),
+  total.unmerged, coalesce(total.uncompacted_bytes, 0), coalesce(replaced.size_bytes, 0)
 FROM (
   SELECT topic_id, topic, partition FROM remote_log_partition
   WHERE (topic_id, partition) > (:topic_id, :partition) AND :topic IN (topic, '') AND delete_state IS NULL
   ORDER BY topic_id, partition LIMIT {_USAGE_PAGE}) p
 CROSS JOIN LATERAL (
-  SELECT count(*) AS segments, sum(segment_size_bytes)::bigint AS size_bytes, max(end_offset) AS end_offset
+  SELECT count(*) AS segments, sum(segment_size_bytes)::bigint AS size_bytes, max(end_offset) AS end_offset,
+    count(*) FILTER (WHERE rewrite IS NULL AND segment_size_bytes <= {MAX_REWRITTEN_BYTES // FAN_IN}) AS unmerged,
+    sum(segment_size_bytes) FILTER (WHERE coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset)::bigint AS uncompacted_bytes
   FROM {_FINISHED_SEGMENTS}) total
+LEFT JOIN (
+  SELECT topic_id, partition, sum(segment_size_bytes)::bigint AS size_bytes FROM remote_log_segment
+  WHERE state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND kept_until IS NOT NULL GROUP BY 1, 2) replaced USING (topic_id, partition)
 LEFT JOIN LATERAL (SELECT * FROM {_FINISHED_SEGMENTS} ORDER BY start_offset LIMIT 1) oldest ON true
 ORDER BY p.topic_id, p.partition
 """)

@@ -4,6 +4,8 @@ Segments are evaluated in index order, by start offset, using running maxima and
 and memory does not grow with the partition. Every step repeats the ORDER BY: it is free when the order is
 preserved, the planner would lose the order without it, and it stops PostgreSQL from inlining an expression at
 each use.
+
+Only this version knows replaced segments, which it leaves until their `kept_until`.
 """
 
 from typing import Final
@@ -55,6 +57,7 @@ _JUDGED = f"""listed AS NOT MATERIALIZED (
     CASE WHEN s.max_timestamp_ms >= 0 THEN s.max_timestamp_ms ELSE s.event_timestamp_ms END AS age_mark_ms,
     s.leader_epochs[cardinality(s.leader_epochs)] AS last_epoch,
     s.leader_epochs && {_EPOCHS} AS touches_lineage,
+    s.kept_until > now() AS is_kept,
     {_asked("untouchable_from")} IS NULL OR s.start_offset < {_asked("untouchable_from")} AS touchable,
     {_INSIDE.format(column="leader_epochs", value="epoch")} AS inside_epochs,
     {_INSIDE.format(column="leader_epoch_offsets", value="start")} AS inside_starts
@@ -70,7 +73,7 @@ placed AS NOT MATERIALIZED (
   FROM listed l ORDER BY l.start_offset),
 judged AS {{how}} (
   SELECT l.segment_id, l.start_offset, l.end_offset, l.segment_size_bytes, l.state, l.event_timestamp_ms, l.age_mark_ms,
-    l.last_epoch, l.touchable, l.touchable AND l.touches_lineage AND l.state = {_FINISHED} AS walked,
+    l.last_epoch, l.is_kept, l.touchable, l.touchable AND l.touches_lineage AND l.state = {_FINISHED} AS walked,
     l.end_offset < {_asked("log_start_offset")} AND l.last_epoch <= {_asked("first_epoch")} AS below_log_start,
     coalesce(l.state = {_FINISHED} AND l.end_offset < {_asked("log_end_offset")}
       AND (l.place = 1 OR l.inside_starts[1] >= {_STARTS}[l.place])
@@ -101,7 +104,7 @@ _SURVEY = f"""survey_pieces AS NOT MATERIALIZED (
   FROM (SELECT *, {_COVERED} FROM judged {_WINDOWS}) j {_ORDER}),
 survey_classed AS NOT MATERIALIZED (
   SELECT *, {_PIECE_BYTES} AS share_bytes, CASE
-    WHEN NOT touchable THEN NULL
+    WHEN NOT touchable OR is_kept THEN NULL
     WHEN state = {_FINISHED} AND last_epoch < {_asked("earliest_epoch")} AND end_offset < {_asked("log_end_offset")} THEN {_LEFT_LINEAGE}
     WHEN state = {_STARTED} AND event_timestamp_ms < {_asked("abandoned_before_ms")} THEN {_ABANDONED}
     WHEN state = {_DELETING} THEN {UNFINISHED} END AS class

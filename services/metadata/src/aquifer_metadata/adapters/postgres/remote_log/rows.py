@@ -1,17 +1,18 @@
 """Rows of remote log segments <-> domain values."""
 
+import json
 import uuid
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, TypeAlias
 
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import RowMapping
 
 METADATA_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
- s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata, s.txn_index_empty"""
+ s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata, s.txn_index_empty, s.rewrite"""
 """The columns that `segment_from_row` needs, from a segment table aliased `s`."""
 
 METADATA_COLUMN_NAMES = tuple(
@@ -61,6 +62,7 @@ def segment_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
         "max_timestamp_ms": metadata.max_timestamp_ms,
         "segment_size_bytes": metadata.segment_size_bytes,
         "txn_index_empty": metadata.txn_index_empty,
+        "rewrite": None if metadata.rewrite is None else json.dumps(asdict(metadata.rewrite)),
         **changing_values(metadata),
         "epochs": list(ranges),
         "epoch_starts": [start for start, _ in ranges.values()],
@@ -80,7 +82,8 @@ def changing_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
 
 def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMetadata:
     """A segment of a partition that the caller named."""
-    custom_metadata = row["custom_metadata"]
+    # The history has rows from before there were rewrites.
+    custom_metadata, rewrite = row["custom_metadata"], row.get("rewrite")
     return RemoteLogSegmentMetadata(
         segment_id=RemoteLogSegmentId(tip, KafkaUuid(row["segment_id"].bytes)),
         start_offset=row["start_offset"],
@@ -95,6 +98,7 @@ def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMet
         state=RemoteLogSegmentState(row["state"]),
         custom_metadata=None if custom_metadata is None else bytes(custom_metadata),
         txn_index_empty=row["txn_index_empty"],
+        rewrite=None if rewrite is None else SegmentRewrite(**rewrite),
     )
 
 

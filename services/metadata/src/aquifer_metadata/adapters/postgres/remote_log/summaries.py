@@ -21,7 +21,7 @@ _NO_VERSION: Final = -1
 # key lookup.
 SUMMARIES: Final = DriverStatement(f"""
 SELECT coalesce(p.version, 0), CASE WHEN p.delete_state IS DISTINCT FROM {_FORGOTTEN} THEN p.earliest_log_offset END, s.segments, s.unfinished, s.oldest_ms, s.highest_end,
-  e.epochs, e.highest
+  e.epochs, e.highest, coalesce(s.generation, 0)
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(known)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, known, number)
 LEFT JOIN LATERAL (
@@ -30,7 +30,8 @@ LEFT JOIN LATERAL (
 LEFT JOIN LATERAL (
   SELECT count(*) AS segments, count(*) FILTER (WHERE s.state <> {_FINISHED}) AS unfinished,
     min(CASE WHEN s.max_timestamp_ms >= 0 THEN s.max_timestamp_ms ELSE s.event_timestamp_ms END) AS oldest_ms,
-    max(s.end_offset) AS highest_end
+    max(s.end_offset) AS highest_end,
+    max((s.rewrite ->> 'generation')::bigint) FILTER (WHERE s.state = {_FINISHED}) AS generation
   FROM remote_log_segment s
   WHERE s.topic_id = q.topic_id AND s.partition = q.partition
     AND p.version <> q.known AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}) s ON true
@@ -79,7 +80,9 @@ def summary_values(partitions: Sequence[tuple[TopicIdPartition, int | None]]) ->
 
 
 def _summary(row: Sequence[Any]) -> PartitionSummary:
-    version, earliest, segments, unfinished, oldest_ms, highest_end, epochs, highest = row
+    version, earliest, segments, unfinished, oldest_ms, highest_end, epochs, highest, generation = (
+        row
+    )
     return PartitionSummary(
         version=version,
         earliest_log_offset=earliest,
@@ -88,4 +91,5 @@ def _summary(row: Sequence[Any]) -> PartitionSummary:
         oldest_timestamp_ms=-1 if oldest_ms is None else oldest_ms,
         highest_end_offset=-1 if highest_end is None else highest_end,
         highest_offsets=dict(zip(epochs or (), highest or (), strict=True)),
+        generation=generation,
     )

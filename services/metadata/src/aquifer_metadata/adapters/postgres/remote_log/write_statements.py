@@ -1,5 +1,6 @@
 """SQL of segment writes; related changes share a statement to save round trips."""
 
+from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.remote_log.rows import SEGMENT_COLUMNS
@@ -9,21 +10,24 @@ INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leade
 VALUES (:topic_id, :partition, :topic, :leader_epoch, 1)
 ON CONFLICT (topic_id, partition) DO UPDATE
 SET version = p.version + 1, highest_leader_epoch = greatest(p.highest_leader_epoch, excluded.highest_leader_epoch)
-RETURNING p.version, p.delete_state, p.highest_leader_epoch, p.earliest_log_offset
+RETURNING p.version, p.delete_state, p.highest_leader_epoch, p.earliest_log_offset, p.generation
 """)
 
 ADD = text("""
 WITH added AS (
   INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,
     max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
-    custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms)
+    custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms, rewrite)
   SELECT :segment_id, :topic_id, :partition, :start_offset, :end_offset, :broker_id,
     :max_timestamp_ms, :event_timestamp_ms, :segment_size_bytes, :state, CAST(:epochs AS int[]),
     CAST(:epoch_starts AS bigint[]), CAST(:custom_metadata AS bytea), :txn_index_empty, CAST(:writer_leader_epoch AS int),
-    :version, :now_ms, :now_ms
+    :version, :now_ms, :now_ms, CAST(:rewrite AS jsonb)
   WHERE NOT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = :segment_id)
   ON CONFLICT (segment_id) DO NOTHING
-  RETURNING segment_id),
+  RETURNING segment_id, (rewrite ->> 'generation')::bigint AS generation),
+allotted AS (
+  UPDATE remote_log_partition p SET generation = added.generation FROM added
+  WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.generation < added.generation),
 epochs AS (
   INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, start_offset, segment_id, end_offset,
     txn_index_empty, referenced)
@@ -40,6 +44,17 @@ SELECT count(*) FROM added
 """)
 
 FIND = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE s.segment_id = :segment_id")
+
+OVERLAPPING = text(f"""
+SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s
+WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+  AND s.start_offset <= :end_offset AND s.end_offset >= :start_offset AND s.segment_id <> :segment_id
+ORDER BY s.start_offset, s.segment_id
+""")
+
+KEEP = text("""
+UPDATE remote_log_segment SET kept_until = now() + :keep_ms * interval '1 millisecond' WHERE segment_id = :segment_id
+""")
 
 LAST_EVENT = text("""
 SELECT topic_id, partition, to_state FROM remote_log_segment_event

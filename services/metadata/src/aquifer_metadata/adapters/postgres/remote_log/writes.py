@@ -21,7 +21,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log import fast_writes as plain
-from aquifer_metadata.adapters.postgres.remote_log import references as remote_log_references
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
@@ -31,10 +30,16 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_uuid,
     segment_values,
 )
+from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
+    apply_update,
+    find_segment,
+    retire_replaced,
+    take_partition,
+    tip_of,
+)
 
 _State = RemoteLogSegmentState
 _FORGOTTEN = RemotePartitionDeleteState.DELETE_PARTITION_FINISHED
-_NO_EPOCH = -1
 
 
 class RemoteLogWrites:
@@ -54,12 +59,14 @@ class RemoteLogWrites:
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
-        if await self._is_done(plain.add_values(metadata), tip, leader_epoch):
+        if not metadata.rewrite and await self._is_done(
+            plain.add_values(metadata), tip, leader_epoch
+        ):
             return
         values = segment_values(metadata) | self._origin(leader_epoch) | {"reason": "copy started"}
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await _take(connection, tip, leader_epoch)
+            partition = await take_partition(connection, tip, leader_epoch)
             lifecycle.check_partition_accepts_segments(tip, _delete_state(partition))
             added = await connection.scalar(
                 statements.ADD, values | {"version": partition["version"]}
@@ -83,9 +90,9 @@ class RemoteLogWrites:
         origin = self._origin(leader_epoch) | {"reason": update.reason}
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await _take(connection, tip, leader_epoch)
+            partition = await take_partition(connection, tip, leader_epoch)
             forgotten = _delete_state(partition) is _FORGOTTEN
-            before = None if forgotten else await _find(connection, segment_id)
+            before = None if forgotten else await find_segment(connection, segment_id)
             if before is None:
                 last = await _last_state(connection, segment_id, tip)
                 # Its row may not be purged yet.
@@ -105,7 +112,9 @@ class RemoteLogWrites:
                 | origin
                 | {"from_state": int(before.state), "version": partition["version"]}
             )
-            await _apply(connection, before.state, after.state, values)
+            await apply_update(connection, before.state, after.state, values)
+            if before.state is _State.COPY_SEGMENT_STARTED:
+                await retire_replaced(connection, after, origin, keep_ms=0)
             return True
 
         await self._write(tip, work)
@@ -121,7 +130,7 @@ class RemoteLogWrites:
         }
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await _take(connection, tip, None)
+            partition = await take_partition(connection, tip, None)
             before = await _deletion_before(connection, partition, values)
             lifecycle.check_partition_delete_transition(tip, before, metadata.state)
             if before is metadata.state:
@@ -146,7 +155,7 @@ class RemoteLogWrites:
         }
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await _take(connection, tip, leader_epoch)
+            partition = await take_partition(connection, tip, leader_epoch)
             current = partition["earliest_log_offset"]
             forgotten = _delete_state(partition) is _FORGOTTEN
             if forgotten or not moves_log_start(current, offset, replaces):
@@ -198,37 +207,6 @@ class RemoteLogWrites:
         }
 
 
-async def _take(
-    connection: AsyncConnection, tip: TopicIdPartition, leader_epoch: int | None
-) -> Columns:
-    """Locks the partition's row, fences older leaders, and returns the row with the version of this change."""
-    values = partition_key(tip).values | {
-        "topic": tip.topic,
-        "leader_epoch": _NO_EPOCH if leader_epoch is None else leader_epoch,
-    }
-    row = (await connection.execute(statements.TAKE_PARTITION, values)).mappings().one()
-    lifecycle.check_leader_epoch(tip, leader_epoch, row["highest_leader_epoch"])
-    return row
-
-
-async def _apply(
-    connection: AsyncConnection,
-    before: RemoteLogSegmentState,
-    after: RemoteLogSegmentState,
-    values: Mapping[str, Any],
-) -> None:
-    if after is _State.DELETE_SEGMENT_FINISHED:
-        await connection.execute(statements.REMOVE, values)
-        return
-    await connection.execute(statements.UPDATE, values)
-    if after is before:
-        return
-    if after is _State.COPY_SEGMENT_FINISHED:
-        await remote_log_references.reference(connection, values)
-    elif before is _State.COPY_SEGMENT_FINISHED:
-        await remote_log_references.unreference(connection, values)
-
-
 async def _deletion_before(
     connection: AsyncConnection, partition: Columns, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
@@ -251,24 +229,15 @@ async def _check_may_be_marked(
         )
 
 
-async def _find(
-    connection: AsyncConnection, segment_id: RemoteLogSegmentId
-) -> RemoteLogSegmentMetadata | None:
-    """The segment; None if it is missing or belongs to another partition."""
-    values = {"segment_id": segment_uuid(segment_id)}
-    row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
-    if row is None or _tip(row, segment_id.topic_id_partition) is None:
-        return None
-    return segment_from_row(segment_id.topic_id_partition, row)
-
-
 async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetadata) -> None:
     """Accepts a retry; rejects any other reuse of an id."""
     values = {"segment_id": segment_uuid(added.segment_id)}
     row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
     if row is not None:
         tip = added.topic_id_partition
-        lifecycle.check_same_segment(segment_from_row(_tip(row, tip) or _foreign(row), row), added)
+        lifecycle.check_same_segment(
+            segment_from_row(tip_of(row, tip) or _foreign(row), row), added
+        )
         return
     last = (await connection.execute(statements.LAST_EVENT, values)).mappings().one()
     lifecycle.check_transition(
@@ -281,15 +250,9 @@ async def _last_state(
 ) -> RemoteLogSegmentState | None:
     values = {"segment_id": segment_uuid(segment_id)}
     row = (await connection.execute(statements.LAST_EVENT, values)).mappings().one_or_none()
-    if row is None or _tip(row, tip) is None:
+    if row is None or tip_of(row, tip) is None:
         return None
     return RemoteLogSegmentState(row["to_state"])
-
-
-def _tip(row: Columns, tip: TopicIdPartition) -> TopicIdPartition | None:
-    """The partition, if the row belongs to it."""
-    key = partition_key(tip)
-    return tip if (row["topic_id"], row["partition"]) == (key.topic_id, key.partition) else None
 
 
 def _foreign(row: Columns) -> TopicIdPartition:

@@ -5,20 +5,19 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import CompressionCodec, TimestampType
 from aquifer_core.formats.batches.record_batch import RecordBatch, rebuild_batch
 from aquifer_core.formats.batches.record_compression import compress_records
 from aquifer_core.formats.batches.record_decompression import decompress_records
 from aquifer_core.formats.batches.varint import append_varint, as_int64, read_varint, read_varlong
+from aquifer_core.formats.compaction.offset_map import OffsetMap
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-
-from aquifer_broker.log.compaction.offset_map import OffsetMap
 
 __all__ = ["BatchFilter"]
 
 _YIELD_EVERY: Final = 64
+_LONG_MAX: Final = 2**63 - 1
 
 
 class BatchFilter:
@@ -48,21 +47,27 @@ class BatchFilter:
         """
         self.end_offset = end_offset
         self._high_watermark = max(high_watermark, end_offset)
-        self.next_horizon_ms = LONG_MAX
+        self.next_horizon_ms = _LONG_MAX
         self._aborted = sorted(
             (each.producer_id, each.first_offset, each.last_offset) for each in aborted
         )
         self._producers = producers
         self._now_ms = now_ms
         # Capped so that timestamp deltas from the horizon fit in 64 bits.
-        self._new_horizon_ms = min(now_ms + delete_retention_ms, LONG_MAX // 2)
+        self._new_horizon_ms = min(now_ms + delete_retention_ms, _LONG_MAX // 2)
         self._latest = OffsetMap(0, 0)
         self._open_transactions: set[int] = set()
 
     def index(self, batches: Iterable[RecordBatch], start_offset: int, max_bytes: int) -> None:
         """Records the latest committed offset of each key from `start_offset` on."""
         self._latest = OffsetMap(max_bytes, self.end_offset - start_offset)
+        self.index_more(batches, start_offset)
+
+    def index_more(self, batches: Iterable[RecordBatch], start_offset: int) -> None:
+        """Continues `index` with later batches."""
         for batch in batches:
+            if batch.base_offset >= self.end_offset:
+                return
             if batch.next_offset <= start_offset or batch.is_control or self._is_aborted(batch):
                 continue
             for offset, _, key, _, _ in _records(batch):
@@ -96,7 +101,7 @@ class BatchFilter:
         return kept
 
     def _is_aborted(self, batch: RecordBatch) -> bool:
-        index = bisect_right(self._aborted, (batch.producer_id, batch.base_offset, LONG_MAX))
+        index = bisect_right(self._aborted, (batch.producer_id, batch.base_offset, _LONG_MAX))
         if not (index and batch.is_transactional):
             return False
         producer_id, _, marker_offset = self._aborted[index - 1]

@@ -1,0 +1,38 @@
+"""Builds the offset and time index of a segment that is written once, front to back."""
+
+from aquifer_core.formats.indexes import offset_index, time_index
+
+
+class IndexBuilder:
+    """Indexes batches by the rule of Kafka's `LogSegment.append`.
+
+    Attributes:
+        max_timestamp_ms: -1 while no batch has one.
+    """
+
+    def __init__(self, base_offset: int, interval_bytes: int) -> None:
+        self.max_timestamp_ms = -1
+        self._base_offset = base_offset
+        self._interval_bytes = interval_bytes
+        self._offsets, self._times = bytearray(), bytearray()
+        self._indexed_position, self._indexed_ms, self._newest_offset = 0, -1, 0
+
+    def add(self, position: int, last_offset: int, max_timestamp_ms: int) -> None:
+        """Takes the next batch."""
+        last_offset -= self._base_offset
+        if max_timestamp_ms > self.max_timestamp_ms:
+            self.max_timestamp_ms, self._newest_offset = max_timestamp_ms, last_offset
+        if position - self._indexed_position > self._interval_bytes:
+            self._offsets += offset_index.encode_entry(last_offset, position)
+            self._indexed_position = position
+            self._index_time()
+
+    def finish(self) -> tuple[bytes, bytes]:
+        """The offset index and the time index."""
+        self._index_time()
+        return bytes(self._offsets), bytes(self._times)
+
+    def _index_time(self) -> None:
+        if self.max_timestamp_ms > self._indexed_ms:
+            self._times += time_index.encode_entry(self.max_timestamp_ms, self._newest_offset)
+            self._indexed_ms = self.max_timestamp_ms

@@ -1,0 +1,34 @@
+"""Replacements of remote segments <-> messages."""
+
+from aquifer.metadata.v1 import segment_replacement_service_pb2 as pb
+from aquifer_core.capabilities.segment_replacement import Replacement
+
+from aquifer_rpc.convert._field import required
+from aquifer_rpc.convert._partition import uuid_from_pb
+from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metadata_to_pb
+
+
+def replacement_to_pb(replacement: Replacement) -> pb.Replacement:
+    """A replacement to its message."""
+    return pb.Replacement(
+        output=segment_metadata_to_pb(replacement.output),
+        input_ids=map(str, replacement.input_ids),
+        leader_epoch=replacement.leader_epoch,
+        compacts=replacement.compacts,
+    )
+
+
+def replacement_from_pb(message: pb.Replacement) -> Replacement:
+    """A replacement from its message.
+
+    Raises:
+        InvalidRequestError: a field is missing or malformed.
+    """
+    output = required(message, "output", message.output, "replacement")
+    required(output, "rewrite", output.rewrite, "replacement.output")
+    return Replacement(
+        output=segment_metadata_from_pb(output, "replacement.output"),
+        input_ids=[uuid_from_pb(each, "replacement.input_ids") for each in message.input_ids],
+        leader_epoch=message.leader_epoch,
+        compacts=message.compacts,
+    )

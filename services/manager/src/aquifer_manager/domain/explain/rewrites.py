@@ -1,0 +1,79 @@
+"""Explains what merging and compaction have yet to do."""
+
+from collections.abc import Sequence
+
+from aquifer_core.errors import AquiferError
+from aquifer_core.remote_log.replacement import FAN_IN
+from aquifer_core.text.amounts import as_bytes, as_duration
+
+from aquifer_manager.domain.explain.evidence import Evidence
+from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
+from aquifer_manager.domain.partitions.assignment import Assignment
+from aquifer_manager.domain.rewrite.backlog import Backlog
+from aquifer_manager.domain.rewrite.stretches import Stretch, size_of
+from aquifer_manager.domain.rewrite.task import RewriteTask
+from aquifer_manager.domain.scheduling.tasks import TaskType
+
+
+async def explain_rewrites(
+    task: RewriteTask, assignment: Assignment, evidence: Evidence
+) -> list[Explanation]:
+    """Nothing if nothing is pending."""
+    try:
+        backlog, obstacle = await task.survey(assignment)
+    except AquiferError:
+        return []  # the other explanations name the service that is unavailable
+    pending, state = backlog.due or backlog.waiting, evidence.tasks.get(TaskType.REWRITE)
+    if not pending:
+        return []
+    is_compaction = backlog.limits.config.compact and bool(backlog.compaction or not backlog.merges)
+    work = f"{'compaction' if is_compaction else 'merging'} of {_amount(pending)}"
+    failing = state if state and state.consecutive_failures else None
+    for_ms = None
+    if obstacle:
+        reason, text = WhyReason.REWRITE_BLOCKED, f"{work} waits: {obstacle}"
+        since_ms = assignment.work.rewrite_blocked_ms
+        for_ms = None if since_ms is None else max(0, evidence.now_ms - since_ms)
+    elif failing:
+        reason, text, for_ms = (
+            WhyReason.REWRITE_FAILING,
+            f"{work} is failing",
+            failing.without_success_ms,
+        )
+    elif backlog.due:
+        reason, text = (
+            WhyReason.REWRITE_DUE,
+            f"{work} is {'in progress' if state and state.running else 'due'}",
+        )
+    else:
+        reason, text = (
+            WhyReason.REWRITE_NOT_DUE,
+            f"{work} waits for {_awaited(backlog, evidence.now_ms)}",
+        )
+    return [
+        Explanation(
+            question=WhyQuestion.NOT_REWRITTEN,
+            reason=reason,
+            text=text,
+            start_offset=pending[0].start,
+            end_offset=pending[-1].stop - 1,
+            for_ms=for_ms,
+            last_error_reason=failing.last_error_reason if failing else "",
+            last_error=failing.last_error if failing else "",
+        )
+    ]
+
+
+def _amount(stretches: Sequence[Stretch]) -> str:
+    count = sum(len(each.segments) for each in stretches)
+    return f"{count} segment{'s' * (count != 1)} ({as_bytes(size_of(stretches))})"
+
+
+def _awaited(backlog: Backlog, now_ms: int) -> str:
+    config = backlog.limits.config
+    if not config.compact:
+        return f"{FAN_IN} adjacent ones that were merged equally often"
+    return (
+        f"min.cleanable.dirty.ratio={config.min_cleanable_dirty_ratio:g} and the compaction lags;"
+        f" the next check is within {as_duration(max(0, backlog.due_ms - now_ms))}"
+    )

@@ -1,0 +1,55 @@
+"""Cuts local remote indexes at segments that have been replaced, by any manager.
+
+A replaced segment is usually just missing, but a storage service may still have it in its cache, with values whose tombstones are gone.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+
+from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummaries
+from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.remote_index.indexed_partition import IndexedPartition
+from aquifer_manager.domain.remote_index.ports import RemoteIndex
+from aquifer_manager.domain.streams import closing
+
+
+async def changed_generations(
+    metadata: PartitionSummaries, partitions: Sequence[IndexedPartition], now_s: float
+) -> list[tuple[IndexedPartition, int]]:
+    """The partitions whose segments were replaced since the last comparison, each with its generation. The others count as compared."""
+    changed = []
+    for start in range(0, len(partitions), MAX_SUMMARIES):
+        some = partitions[start : start + MAX_SUMMARIES]
+        known = [(each.topic_id_partition, each.version) for each in some]
+        for partition, summary in zip(some, await metadata.partition_summaries(known), strict=True):
+            if summary is not None and summary.generation != partition.generation:
+                changed.append((partition, summary.generation))
+                continue
+            partition.compared_s = now_s
+            if summary is not None:
+                partition.version = summary.version
+    return changed
+
+
+async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:
+    """Drops the entries from the first one that a rewritten segment has replaced."""
+    async with closing(listed_segments(metadata, partition.topic_id_partition)) as listing:
+        rewritten = [
+            each
+            async for each in listing
+            if each.generation and each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        ]
+    await partition.use(partial(_cut, rewritten))
+
+
+def _cut(rewritten: Sequence[RemoteLogSegmentMetadata], index: RemoteIndex) -> None:
+    for each in rewritten:
+        offset = max(each.start_offset, index.start_offset or 0)
+        found = index.find_by_offset(offset) if offset <= each.end_offset else None
+        if found is not None and found.metadata.segment_id != each.segment_id:
+            index.cut(offset)
+            return

@@ -1,0 +1,1 @@
+"""Merges and compacts the remote segments of diskless topics; see docs/internals/rewriting.md."""

@@ -1,0 +1,180 @@
+"""Decides from a listing what to merge or compact now, and when to look again."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Final
+
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.remote_log.replacement import FAN_IN
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_manager.domain.rewrite.limits import Limits
+from aquifer_manager.domain.rewrite.stretches import Stretch, find_stretches, size_of
+
+_MAX_MERGES: Final = 3
+_MIN_LAST_MERGE: Final = 4
+"""Fewer are not worth it, even if no more can join them."""
+_TRIM_AFTER_GRACES: Final = 10
+"""Kafka Streams deletes records every 30 s, and each rewrite leaves a copy for one grace period."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Backlog:
+    """The rewrites that a partition needs.
+
+    Attributes:
+        compaction: Everything that a round which is due covers.
+        merges: The inputs of each merge that is due. A single one is rewritten without its deleted records.
+        abandoned: Outputs that were never committed.
+        undeleted: Segments that must leave the store before the round, so that no value outlasts its tombstone.
+        foreign: The first offset that cannot be compacted because it has a segment of another lineage.
+        waiting: What will be merged or compacted once there is more of it, or it is older.
+        copies_wanted: Nothing more becomes due before this many new segments, or `due_ms`.
+    """
+
+    log: LogDescription
+    limits: Limits
+    stretches: Sequence[Stretch]
+    compaction: Sequence[Stretch] = ()
+    merges: list[Sequence[Stretch]] = field(default_factory=list)
+    abandoned: Sequence[RemoteLogSegmentMetadata] = ()
+    undeleted: Sequence[RemoteLogSegmentMetadata] = ()
+    foreign: int | None = None
+    waiting: Sequence[Stretch] = ()
+    copies_wanted: int = FAN_IN
+    due_ms: int = LONG_MAX
+
+    @property
+    def due(self) -> Sequence[Stretch]:
+        """What the next run reads."""
+        return self.compaction or [each for group in self.merges for each in group]
+
+    def is_due(self, time_ms: int, now_ms: int) -> bool:
+        """Whether a time has come. If not, it is a time to look again."""
+        if time_ms > now_ms:
+            self.due_ms = min(self.due_ms, time_ms)
+        return time_ms <= now_ms
+
+
+def plan_rewrites(
+    listed: Sequence[RemoteLogSegmentMetadata],
+    log: LogDescription,
+    limits: Limits,
+    now_ms: int,
+    *,
+    may_merge: bool = True,
+) -> Backlog:
+    """Plans for a partition's segments in all states, ordered by start offset."""
+    backlog = Backlog(log=log, limits=limits, stretches=find_stretches(listed, log))
+    unfinished = [
+        each for each in listed if each.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+    ]
+    backlog.abandoned = [
+        each
+        for each in unfinished
+        if each.rewrite and each.state is RemoteLogSegmentState.COPY_SEGMENT_STARTED
+    ]
+    if may_merge:
+        _plan_merges(backlog)
+    _plan_trim(backlog, now_ms)
+    if limits.config.compact:
+        _plan_compaction(backlog, now_ms)
+    if backlog.compaction:
+        backlog.undeleted = [
+            each for each in unfinished if each.start_offset < backlog.compaction[-1].stop
+        ]
+    return backlog
+
+
+def _plan_merges(backlog: Backlog) -> None:
+    stretches, limits, at = backlog.stretches, backlog.limits, 0
+    while at < len(stretches):
+        level = stretches[at].rewrite.merges
+        if not _is_small(stretches[at], limits, _MAX_MERGES - 1):
+            at += 1
+            continue
+        fitting = limits.fitting(stretches, at, limits.merge_span_ms)
+        run = list(takewhile(lambda each: _is_small(each, limits, level), fitting))  # noqa: B023
+        peers = [number for number, each in enumerate(run) if each.rewrite.merges == level]
+        can_grow = at + len(run) == len(stretches)
+        if len(peers) >= FAN_IN:
+            group = run[: peers[-1] + 1]
+        elif not can_grow and len(run) >= _MIN_LAST_MERGE:
+            group = run
+        else:
+            if can_grow and not backlog.waiting:
+                backlog.waiting = run
+            if can_grow and not level:
+                backlog.copies_wanted = min(backlog.copies_wanted, FAN_IN - len(run))
+            at += 1
+            continue
+        backlog.merges.append(group)
+        at += len(group)
+
+
+def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
+    return (
+        stretch.is_in_lineage
+        and stretch.rewrite.merges <= max_merges
+        and stretch.size_bytes <= limits.max_bytes // FAN_IN
+        and not any(each.is_compacted for each in stretch.segments)
+    )
+
+
+def _plan_trim(backlog: Backlog, now_ms: int) -> None:
+    """Records that were deleted would have left the store with their own segments."""
+    if not backlog.stretches:
+        return
+    first = backlog.stretches[0]
+    if backlog.merges and backlog.merges[0][0] is first:
+        return
+    is_cut = max(first.start, first.rewrite.deleted_below) < backlog.log.log_start_offset
+    if is_cut and first.rewrite.generation and first.is_in_lineage:
+        written_ms = first.segments[0].event_timestamp_ms
+        if backlog.is_due(written_ms + trim_interval_ms(backlog.limits), now_ms):
+            backlog.merges.insert(0, [first])
+
+
+def trim_interval_ms(limits: Limits) -> int:
+    """The least time between two rewrites of a segment for deleted records."""
+    return _TRIM_AFTER_GRACES * limits.grace_ms
+
+
+def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
+    """By the rules of Kafka's LogCleanerManager."""
+    config = backlog.limits.config
+    clean = list(
+        takewhile(lambda each: each.is_in_lineage and not each.is_dirty, backlog.stretches)
+    )
+    backlog.waiting, backlog.copies_wanted = backlog.stretches[len(clean) :], 1
+    dirty = []
+    for each in backlog.waiting:
+        if not each.is_in_lineage:
+            backlog.foreign = each.start
+            break
+        lag_ms = config.min_compaction_lag_ms
+        if lag_ms and not backlog.is_due(each.newest_ms + lag_ms, now_ms):
+            break
+        dirty.append(each)
+    deadlines = [
+        each.rewrite.next_horizon_ms for each in clean if each.rewrite.next_horizon_ms >= 0
+    ]
+    deadlines += [_written_ms(each) + backlog.limits.compaction_lag_ms for each in dirty]
+    covered = clean + dirty
+    if (
+        backlog.is_due(min(deadlines, default=LONG_MAX), now_ms)
+        or size_of(dirty) >= max(1, size_of(covered) * config.min_cleanable_dirty_ratio)
+        # The last round ran out of memory for keys here.
+        or any(each.rewrite.compacted_below for each in dirty[:1])
+    ):
+        backlog.compaction = covered
+
+
+def _written_ms(stretch: Stretch) -> int:
+    """A timestamp in the future must not put off compaction."""
+    return min(
+        stretch.rewrite.oldest_timestamp_ms, *(each.event_timestamp_ms for each in stretch.segments)
+    )

@@ -1,0 +1,116 @@
+"""Reads the segments that go into a rewrite, within the byte quota."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core.errors import CorruptSegmentError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, decode_entries
+from aquifer_core.ports import Clock, RemoteStorageManager
+from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
+from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
+
+from aquifer_manager.domain.quota import ByteQuota
+from aquifer_manager.domain.rewrite.stretches import Stretch
+from aquifer_manager.domain.streams import closing
+
+_READ_BYTES: Final = 2 << 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Transactions:
+    """What a stretch says about transactions.
+
+    Attributes:
+        aborted: Those whose markers it has.
+        open_at_end: None if it has no producer snapshot.
+    """
+
+    aborted: Sequence[AbortedTransaction]
+    open_at_end: OpenAtEnd | None
+
+
+class Inputs:
+    """Every method raises `AquiferError` if storage is unavailable, or a segment is missing or corrupt."""
+
+    def __init__(self, storage: RemoteStorageManager, quota: ByteQuota, clock: Clock) -> None:
+        self._storage = storage
+        self._quota = quota
+        self._clock = clock
+
+    async def pace(self, size_bytes: int) -> None:
+        """Waits until the quota allows this many bytes."""
+        if (wait_s := self._quota.charge(size_bytes)) > 0:
+            await self._clock.sleep(wait_s)
+
+    async def batches(
+        self, stretches: Sequence[Stretch], from_offset: int
+    ) -> AsyncGenerator[list[RecordBatch], None]:
+        """Verified batches that reach an offset, each once and in order, a few MB at a time."""
+        for offsets, segment in (piece for each in stretches for piece in each.pieces()):
+            rest, size_bytes = b"", segment.segment_size_bytes
+            for position in range(0, size_bytes, _READ_BYTES):
+                end = min(position + _READ_BYTES, size_bytes)
+                await self.pace(end - position)
+                async with closing(
+                    self._storage.fetch_log_segment(segment, position, end - 1)
+                ) as read:
+                    pieces = [piece async for piece in read]
+                if sum(map(len, pieces)) != end - position:
+                    raise _corrupt(segment, "is shorter than its metadata says")
+                wanted = range(max(offsets.start, from_offset), offsets.stop)
+                batches, rest = await asyncio.to_thread(_split, b"".join([rest, *pieces]), wanted)
+                if batches and (
+                    batches[0].base_offset < offsets.start or batches[-1].next_offset > offsets.stop
+                ):
+                    raise _corrupt(segment, "has a batch across the end of a copy that it overlaps")
+                yield batches
+            if rest:
+                raise _corrupt(segment, "ends inside a batch")
+
+    async def transactions(self, stretch: Stretch) -> Transactions:
+        """Reads its transaction indexes and its producer snapshot."""
+        aborted: list[AbortedTransaction] = []
+        for offsets, segment in stretch.pieces():
+            if not segment.txn_index_empty:
+                entries = decode_entries(await self._index(segment, IndexType.TRANSACTION) or b"")
+                aborted += (each for each in entries if each.last_offset in offsets)
+        snapshot = await self.at_end(stretch, IndexType.PRODUCER_SNAPSHOT)
+        return Transactions(
+            aborted=aborted,
+            open_at_end=open_at_end(snapshot, stretch.stop - 1) if snapshot else None,
+        )
+
+    async def at_end(self, stretch: Stretch, index_type: IndexType) -> bytes | None:
+        """The producer snapshot or the leader epochs as of its end; None if they were not stored."""
+        return await self._index(stretch.pieces()[-1][1], index_type)
+
+    async def _index(
+        self, segment: RemoteLogSegmentMetadata, index_type: IndexType
+    ) -> bytes | None:
+        try:
+            return await self._storage.fetch_index(segment, index_type)
+        except RemoteResourceNotFoundError as error:
+            if error.reason is not ErrorReason.INDEX_NOT_FOUND:
+                raise
+            return None
+
+
+def _split(data: bytes, wanted: range) -> tuple[list[RecordBatch], bytes]:
+    """The batches that have a wanted offset, and the bytes of an incomplete last one."""
+    batches, position = [], 0
+    for batch in iter_batches(data):
+        position += batch.size_bytes
+        if batch.last_offset >= wanted.start and batch.base_offset < wanted.stop:
+            validate_crc(batch)
+            batches.append(batch)
+    return batches, data[position:]
+
+
+def _corrupt(segment: RemoteLogSegmentMetadata, problem: str) -> CorruptSegmentError:
+    segment_id = str(segment.segment_id.id)
+    return CorruptSegmentError(
+        f"segment {segment_id} {problem}; run `aquifer scrub`", metadata={"segmentId": segment_id}
+    )

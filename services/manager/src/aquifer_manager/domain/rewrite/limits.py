@@ -1,0 +1,80 @@
+"""How much may go into one rewritten segment."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Self
+
+from aquifer_core.config.definitions import INT_MAX, LONG_MAX
+from aquifer_core.remote_log.partition_role import RewriteConfig
+from aquifer_core.remote_log.replacement import MAX_REWRITTEN_BYTES
+
+from aquifer_manager.domain.partitions.topic_config import EffectiveRetention
+from aquifer_manager.domain.rewrite.stretches import Stretch
+
+_DAY_MS: Final = 24 * 3_600_000
+_MAX_INPUTS: Final = 64
+_MAX_EPOCHS: Final = 1000
+_SHARE_OF_RETENTION: Final = 10
+_MAX_COMPACTION_LAG_MS: Final = 7 * _DAY_MS
+_MIN_GRACE_MS: Final = 10_000
+"""Outlasts the plans and lookups that readers cache."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Limits:
+    """A segment expires by its newest record, so the limits on its size and span bound how long older ones overstay.
+
+    Attributes:
+        merge_span_ms, compaction_span_ms: Between the timestamps by which its first and last input would have expired.
+        compaction_lag_ms: A record is compacted at this age, whatever the dirty ratio.
+        grace_ms: How long replaced segments stay in the store.
+    """
+
+    config: RewriteConfig
+    max_bytes: int
+    merge_span_ms: int
+    compaction_span_ms: int
+    compaction_lag_ms: int
+    grace_ms: int
+
+    @classmethod
+    def of(cls, config: RewriteConfig, retention: EffectiveRetention) -> Self:
+        """The limits of a topic."""
+        span_ms = min(_DAY_MS, config.segment_ms, _share(retention.retention_ms))
+        lag_ms = min(config.max_compaction_lag_ms, _MAX_COMPACTION_LAG_MS)
+        # A merged segment is young for as long as its newest record is.
+        slack_ms = (lag_ms - config.min_compaction_lag_ms) // 2 if config.compact else LONG_MAX
+        return cls(
+            config=config,
+            max_bytes=min(
+                MAX_REWRITTEN_BYTES, config.segment_bytes, _share(retention.retention_bytes)
+            ),
+            merge_span_ms=min(span_ms, slack_ms),
+            compaction_span_ms=span_ms if retention.retention_ms >= 0 else LONG_MAX,
+            compaction_lag_ms=lag_ms,
+            grace_ms=max(config.file_delete_delay_ms, _MIN_GRACE_MS),
+        )
+
+    def fitting(self, stretches: Sequence[Stretch], first: int, span_ms: int) -> Sequence[Stretch]:
+        """The most adjacent stretches from this index on that fit in one segment; at least one."""
+        chosen: list[Stretch] = []
+        size_bytes, oldest_ms, newest_ms, epochs = 0, LONG_MAX, -1, set[int]()
+        for each in stretches[first : first + _MAX_INPUTS]:
+            size_bytes += each.size_bytes
+            oldest_ms = min(oldest_ms, each.rewrite.oldest_timestamp_ms)
+            newest_ms = max(newest_ms, each.newest_ms)
+            epochs.update(*(segment.segment_leader_epochs for segment in each.segments))
+            if chosen and not (
+                each.start == chosen[-1].stop
+                and each.stop - chosen[0].start <= INT_MAX
+                and size_bytes <= self.max_bytes
+                and newest_ms - oldest_ms <= span_ms
+                and len(epochs) <= _MAX_EPOCHS
+            ):
+                break
+            chosen.append(each)
+        return chosen
+
+
+def _share(limit: int) -> int:
+    return limit // _SHARE_OF_RETENTION if limit >= 0 else LONG_MAX

@@ -1,0 +1,100 @@
+"""Puts one segment in the place of others: begin, upload, commit.
+
+After any failure the output is rolled back. That needs no knowledge of the outcome, because metadata refuses to roll back a committed one.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+
+import structlog
+from aquifer_core.capabilities.segment_replacement import Replacement, SegmentReplacement
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InvalidStateTransitionError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ports import RemoteStorageManager
+from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
+from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
+from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+
+logger = structlog.get_logger(__name__)
+
+
+class Replacer:
+    """Works on any partition, and keeps no state."""
+
+    def __init__(
+        self,
+        metadata: SegmentReplacement,
+        storage: RemoteStorageManager,
+        deletion: SegmentDeletion,
+        indexes: RemoteIndexes,
+        require_store: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """`require_store` raises if storage uses the wrong store."""
+        self.metadata = metadata
+        self._storage = storage
+        self._deletion = deletion
+        self._indexes = indexes
+        self._require_store = require_store
+
+    async def replace(
+        self, replacement: Replacement, data: LogSegmentData, *, keep_inputs_ms: int
+    ) -> RemoteLogSegmentMetadata:
+        """Returns the finished output.
+
+        Raises:
+            AquiferError: Either the inputs or the output serve the offsets; a listing shows which.
+        """
+        if self._require_store:
+            await self._require_store()
+        replacement = replacement.at(await self.metadata.begin_replacement(replacement))
+        output = replacement.output
+        try:
+            result = await self._storage.copy_log_segment_data(output, data)
+            if (await self._storage.describe_segment(output)).metadata.rewrite != output.rewrite:
+                raise PreconditionError(
+                    "a storage service of an earlier release has stored the segment without its generation; upgrade it",
+                    reason=ErrorReason.SCHEMA_MISMATCH,
+                )
+            output = replace(output, custom_metadata=result.custom_metadata)
+            await self.metadata.commit_replacement(
+                replace(replacement, output=output), keep_inputs_ms=keep_inputs_ms
+            )
+        except AquiferError:
+            with suppress(AquiferError):  # the next run finds what is left
+                await self.roll_back(output)
+            raise
+        output = replace(output, state=RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+        self._indexes.replaced(output, result.remote_log_index)
+        logger.info(
+            "segments_replaced",
+            topic=output.topic_id_partition.topic,
+            partition=output.topic_id_partition.partition,
+            segment_id=str(output.segment_id.id),
+            start_offset=output.start_offset,
+            end_offset=output.end_offset,
+            inputs=len(replacement.input_ids),
+            compacted=replacement.compacts,
+        )
+        return output
+
+    async def roll_back(self, output: RemoteLogSegmentMetadata) -> None:
+        """Deletes an output unless it was committed. Expiration deletes it once more, in case its upload is still in flight."""
+        try:
+            await self._deletion.mark(
+                output, reason=COPY_FAILED, broker_id=output.broker_id, leader_epoch=None
+            )
+        except RemoteResourceNotFoundError:
+            return  # a database that does not know it proves nothing
+        except InvalidStateTransitionError as error:
+            if error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name:
+                return
+        await self._deletion.delete_objects(output)

@@ -1,0 +1,223 @@
+"""Carries out the merges and the round of compaction that a backlog names."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from typing import IO
+
+from aquifer_core.capabilities.segment_replacement import Replacement
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.errors import ErrorReason, NotLeaderError, PreconditionError
+from aquifer_core.formats.compaction.batch_filter import BatchFilter
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
+from aquifer_core.ports import Clock
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.segment import IndexType, SegmentRewrite
+
+from aquifer_manager.domain.partitions.registry import Registry
+from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.rewrite.backlog import Backlog
+from aquifer_manager.domain.rewrite.inputs import Inputs, Transactions
+from aquifer_manager.domain.rewrite.output import BatchRule, Output
+from aquifer_manager.domain.rewrite.replacer import Replacer
+from aquifer_manager.domain.rewrite.stretches import Stretch, size_of
+from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction
+from aquifer_manager.domain.streams import closing
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RewriteParts:
+    """What runs share.
+
+    Attributes:
+        scratch: Opens an empty file that is gone once it is closed.
+        buffer_bytes: The most memory for the keys of one round.
+    """
+
+    registry: Registry
+    inputs: Inputs
+    replacer: Replacer
+    scratch: Callable[[], IO[bytes]]
+    buffer_bytes: int
+    clock: Clock
+    telemetry: Telemetry
+
+
+class RewriteRun:
+    """Its methods raise `AquiferError`; the segments that were replaced until then stay so."""
+
+    def __init__(self, parts: RewriteParts, backlog: Backlog) -> None:
+        self.actions: list[TaskAction] = []
+        self._parts = parts
+        self._inputs = parts.inputs
+        self._limits = backlog.limits
+        self._tip = backlog.log.topic_id_partition
+        self._log_start = backlog.log.log_start_offset
+
+    async def merge(self, group: Sequence[Stretch]) -> None:
+        """Joins adjacent stretches. Every batch that reaches the log start keeps its bytes."""
+        with self._span("merge segments", group), self._parts.scratch() as file:
+            transactions = [await self._inputs.transactions(each) for each in group]
+            _check_outcomes(group, transactions)
+            output = await self._write(group, transactions, file, None)
+            merges = max(each.rewrite.merges for each in group) + (len(group) > 1)
+            rewrite = group[0].rewrite if len(group) == 1 else SegmentRewrite()
+            await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
+
+    async def compact(self, stretches: Sequence[Stretch]) -> None:
+        """One round. Oldest first, so that a value is gone before its tombstone, and data before its marker."""
+        with self._span("compact", stretches):
+            transactions = [await self._inputs.transactions(each) for each in stretches]
+            batches = await self._index(stretches, transactions)
+            stretches = [each for each in stretches if each.start < batches.end_offset]
+            at = 0
+            while at < len(stretches):
+                group = self._limits.fitting(stretches, at, self._limits.compaction_span_ms)
+                await self._compact_group(group, transactions[at : at + len(group)], batches)
+                at += len(group)
+
+    async def _index(
+        self, stretches: Sequence[Stretch], transactions: Sequence[Transactions]
+    ) -> BatchFilter:
+        """A filter that knows the latest offset of each key that is new since the last round."""
+        start, end = first_dirty_offset(stretches), _decided_until(stretches, transactions)
+        if end <= start < stretches[-1].stop:
+            raise PreconditionError(
+                f"{self._tip} cannot be compacted from offset {end} on, because no segment records the outcome of a transaction there;"
+                " this ends when a later segment is tiered, unless records are missing after it",
+                reason=ErrorReason.OFFSET_CONSTRAINT,
+            )
+        snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
+        producers = [each.entry for each in decode_producers(snapshot)] if snapshot else []
+        clock = self._parts.clock
+        now_ms = expiry_time_ms(clock)
+        batches = BatchFilter(
+            end_offset=end,
+            aborted=(
+                entry for each in transactions for entry in (*each.aborted, *_aborted_later(each))
+            ),
+            producers={
+                each.producer_id: (each.producer_epoch, each.last_offset) for each in producers
+            },
+            now_ms=now_ms,
+            # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
+            delete_retention_ms=self._limits.config.delete_retention_ms
+            + max(0, clock.now_ms() - now_ms),
+        )
+        await asyncio.to_thread(batches.index, (), start, self._parts.buffer_bytes)
+        dirty = [each for each in stretches if each.stop > start]
+        async with closing(self._inputs.batches(dirty, max(start, self._log_start))) as read:
+            async for some in read:
+                await asyncio.to_thread(batches.index_more, some, start)
+                if batches.end_offset < end:
+                    break
+        return batches
+
+    async def _compact_group(
+        self, group: Sequence[Stretch], transactions: Sequence[Transactions], batches: BatchFilter
+    ) -> None:
+        batches.next_horizon_ms = LONG_MAX
+        with self._parts.scratch() as file:
+            output = await self._write(group, transactions, file, batches.filter)
+            rewrite = replace(
+                group[0].rewrite,
+                merges=max(each.rewrite.merges for each in group),
+                compacted_below=min(batches.end_offset, group[-1].stop),
+                next_horizon_ms=-1
+                if batches.next_horizon_ms == LONG_MAX
+                else batches.next_horizon_ms,
+            )
+            if output.is_changed or len(group) > 1 or rewrite != group[0].rewrite:
+                await self._replace(output, rewrite, ActionKind.COMPACTED)
+
+    async def _write(
+        self,
+        group: Sequence[Stretch],
+        transactions: Sequence[Transactions],
+        file: IO[bytes],
+        rule: BatchRule | None,
+    ) -> Output:
+        aborted = (
+            entry
+            for each in transactions
+            for entry in each.aborted
+            if entry.last_offset >= self._log_start
+        )
+        output = Output(group, aborted, file, self._limits.config.index_interval_bytes)
+        async with closing(self._inputs.batches(group, self._log_start)) as read:
+            async for some in read:
+                await asyncio.to_thread(output.add, some, rule)
+        return output
+
+    async def _replace(self, output: Output, rewrite: SegmentRewrite, kind: ActionKind) -> None:
+        parts, group = self._parts, output.inputs
+        await self._inputs.pace(output.size_bytes)
+        data = output.data(
+            producer_snapshot=await self._inputs.at_end(group[-1], IndexType.PRODUCER_SNAPSHOT),
+            leader_epochs=await self._inputs.at_end(group[-1], IndexType.LEADER_EPOCH) or b"",
+        )
+        # Released records are the same under every leader, so a long round outlasts a change of it.
+        if (leader := parts.registry.leader(self._tip)) is None:
+            raise NotLeaderError(
+                f"the leader of {self._tip} is no longer registered with this manager"
+            )
+        rewrite = replace(rewrite, deleted_below=self._log_start)
+        replacement = Replacement(
+            output=output.metadata(rewrite, leader.broker_id, parts.clock.now_ms()),
+            input_ids=[each.segment_id.id for stretch in group for each in stretch.segments],
+            leader_epoch=leader.leader_epoch,
+            compacts=kind is ActionKind.COMPACTED,
+        )
+        done = await parts.replacer.replace(replacement, data, keep_inputs_ms=self._limits.grace_ms)
+        parts.telemetry.count("rewrite.bytes", output.size_bytes, self._tip.topic)
+        self.actions.append(TaskAction(segment=done, action=kind, reason="REPLACED_INPUTS"))
+
+    def _span(self, name: str, stretches: Sequence[Stretch]) -> AbstractContextManager[None]:
+        attributes = {
+            "start_offset": stretches[0].start,
+            "end_offset": stretches[-1].stop - 1,
+            "bytes": size_of(stretches),
+        }
+        return self._parts.telemetry.span(name, self._tip, attributes)
+
+
+def first_dirty_offset(stretches: Sequence[Stretch]) -> int:
+    """Where the last round ended."""
+    dirty = (max(each.start, each.rewrite.compacted_below) for each in stretches if each.is_dirty)
+    return next(dirty, stretches[-1].stop)
+
+
+def _aborted_later(transactions: Transactions) -> Sequence[AbortedTransaction]:
+    return () if transactions.open_at_end is None else transactions.open_at_end.aborted
+
+
+def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
+    """The first offset of a transaction whose marker is beyond these stretches or in a gap, and whose outcome no snapshot has."""
+    bounds = [stretches[-1].stop]
+    for stretch, following, known in zip(
+        stretches, [*stretches[1:], None], transactions, strict=True
+    ):
+        if following is None or following.start > stretch.stop:
+            if known.open_at_end is None:
+                bounds.append(stretch.start)
+            else:
+                bounds += (each.first_offset for each in known.open_at_end.undecided)
+    return min(bounds)
+
+
+def _check_outcomes(group: Sequence[Stretch], transactions: Sequence[Transactions]) -> None:
+    """A merge keeps only the last snapshot, so an abort must not be known from an earlier one alone."""
+    kept = [
+        *(entry for each in transactions for entry in each.aborted),
+        *_aborted_later(transactions[-1]),
+    ]
+    known = {(each.producer_id, each.first_offset) for each in kept}
+    for entry in (entry for each in transactions[:-1] for entry in _aborted_later(each)):
+        if (entry.producer_id, entry.first_offset) not in known:
+            raise PreconditionError(
+                f"offsets {group[0].start}-{group[-1].stop - 1} are not merged, because the marker of the transaction"
+                f" at offset {entry.first_offset} is lost and its aborted records would become visible",
+                reason=ErrorReason.OFFSET_CONSTRAINT,
+            )

@@ -1,0 +1,188 @@
+"""Merges and compacts the remote segments of a diskless partition that a broker leads."""
+
+import asyncio
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Final
+
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    ErrorReason,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.text.amounts import as_duration
+
+from aquifer_manager.domain.partitions.assignment import Assignment
+from aquifer_manager.domain.partitions.leader_log import LeaderLogs
+from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.partitions.state import RewriteWait
+from aquifer_manager.domain.partitions.topic_config import RetentionOverrides, effective_retention
+from aquifer_manager.domain.rewrite.backlog import Backlog, plan_rewrites, trim_interval_ms
+from aquifer_manager.domain.rewrite.limits import Limits
+from aquifer_manager.domain.rewrite.run import RewriteParts, RewriteRun, first_dirty_offset
+from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
+from aquifer_manager.domain.streams import closing
+
+_STUCK_MS: Final = 3_600_000
+_MAX_WAIT_MS: Final = 6 * 3_600_000
+"""Another manager may have copied segments meanwhile."""
+_MERGES_PER_RUN: Final = 16
+_LARGE_ROUND_OFFSETS: Final = 100_000
+"""Rounds with more new records take turns, which bounds the memory for keys."""
+
+
+class RewriteTask:
+    """Lists a partition's segments only when something may be due, because most runs have nothing to do."""
+
+    def __init__(
+        self,
+        parts: RewriteParts,
+        logs: LeaderLogs,
+        metadata: RemoteLogMetadataManager,
+        *,
+        overrides: RetentionOverrides,
+        may_merge: bool,
+    ) -> None:
+        """`may_merge`: False leaves only compaction."""
+        self._parts = parts
+        self._logs = logs
+        self._metadata = metadata
+        self._overrides = overrides
+        self.may_merge = may_merge
+        self._large_round = asyncio.Lock()
+
+    async def run(self, key: TaskKey) -> TaskOutcome:
+        """One run.
+
+        Raises:
+            AquiferError: A rewrite failed, or compaction has been blocked for an hour. Nothing is lost.
+        """
+        tip = key.topic_id_partition
+        assignment = self._parts.registry.leader(tip)
+        if assignment is None or not self._may_be_due(assignment):
+            return TaskOutcome()
+        attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
+        with self._parts.telemetry.span("rewrite check", tip, attributes):
+            try:
+                return await self._run(assignment)
+            except Exception:
+                self._parts.telemetry.count("rewrite.errors", 1, tip.topic)
+                raise
+
+    async def survey(self, assignment: Assignment) -> tuple[Backlog, str]:
+        """What a diskless partition needs, and what blocks that. Changes nothing.
+
+        Raises:
+            AquiferError: The leader or metadata did not respond.
+        """
+        tip, config = assignment.topic_id_partition, assignment.config
+        assert config.rewrite is not None
+        limits = Limits.of(config.rewrite, effective_retention(config, self._overrides))
+        log = await self._logs.describe(assignment)
+        async with closing(listed_segments(self._metadata, tip)) as listing:
+            listed = [each async for each in listing]
+        now_ms = expiry_time_ms(self._parts.clock)
+        backlog = await asyncio.to_thread(
+            plan_rewrites, listed, log, limits, now_ms, may_merge=self.may_merge
+        )
+        return backlog, await self._obstacle(backlog)
+
+    def _may_be_due(self, assignment: Assignment) -> bool:
+        work = assignment.work
+        if (
+            assignment.config.rewrite is None
+            or work.copied_offset is None
+            or work.copied_offset < 0
+        ):
+            return False
+        wait, now_ms = work.rewrite_wait, expiry_time_ms(self._parts.clock)
+        return (
+            wait is None
+            or wait.config != assignment.config
+            or work.copied_segments >= wait.copied_segments
+            or now_ms >= wait.until_ms
+            or (work.recorded_log_start > wait.log_start_offset and now_ms >= wait.trim_ms)
+        )
+
+    async def _run(self, assignment: Assignment) -> TaskOutcome:
+        work, now_ms = assignment.work, expiry_time_ms(self._parts.clock)
+        copied_segments, copied_offset = work.copied_segments, work.copied_offset or 0
+        work.rewrite_wait = None
+        backlog, obstacle = await self.survey(assignment)
+        for each in backlog.abandoned:
+            await self._parts.replacer.roll_back(each)
+        work.rewrite_blocked_ms = (work.rewrite_blocked_ms or now_ms) if obstacle else None
+        if obstacle:
+            _check_not_stuck(assignment, backlog, obstacle, now_ms)
+        elif backlog.due:
+            return await self._rewrite(backlog)
+        elif backlog.log.released_offset > copied_offset:
+            work.rewrite_wait = RewriteWait(
+                config=assignment.config,
+                copied_segments=copied_segments + backlog.copies_wanted,
+                until_ms=min(backlog.due_ms, now_ms + _MAX_WAIT_MS),
+                log_start_offset=backlog.log.log_start_offset,
+                trim_ms=now_ms + trim_interval_ms(backlog.limits),
+            )
+        return TaskOutcome()
+
+    async def _rewrite(self, backlog: Backlog) -> TaskOutcome:
+        run, stretches = RewriteRun(self._parts, backlog), backlog.compaction
+        if stretches:
+            turn: AbstractAsyncContextManager[None] = nullcontext()
+            if stretches[-1].stop - first_dirty_offset(stretches) > _LARGE_ROUND_OFFSETS:
+                if self._large_round.locked():
+                    return TaskOutcome(deferred=Deferral.COMPACTION_MEMORY)
+                turn = self._large_round
+            async with turn:
+                await run.compact(stretches)
+        else:
+            await _merge(run, backlog)
+        return TaskOutcome(actions=tuple(run.actions), more_work=bool(run.actions))
+
+    async def _obstacle(self, backlog: Backlog) -> str:
+        if not backlog.due:
+            if backlog.foreign is None:
+                return ""
+            return f"offset {backlog.foreign} is in a segment with records that an earlier leader lost; delete the records up to its end"
+        obstacle = await self._parts.replacer.metadata.replacement_obstacle(
+            backlog.log.topic_id_partition, compacts=bool(backlog.compaction)
+        )
+        if backlog.undeleted and not obstacle:
+            return (
+                f"{len(backlog.undeleted)} replaced or abandoned segments must be deleted first,"
+                f" which expiration does {as_duration(backlog.limits.grace_ms)} after a rewrite"
+            )
+        return obstacle
+
+
+async def _merge(run: RewriteRun, backlog: Backlog) -> None:
+    """A damaged segment does not keep the others from being merged."""
+    failures: list[AquiferError] = []
+    for group in backlog.merges:
+        try:
+            await run.merge(group)
+        except (CorruptDataError, RemoteResourceNotFoundError, PreconditionError) as error:
+            if (
+                isinstance(error, PreconditionError)
+                and error.reason is not ErrorReason.OFFSET_CONSTRAINT
+            ):
+                raise
+            failures.append(error)
+        if len(run.actions) == _MERGES_PER_RUN:
+            return
+    if failures:
+        raise failures[0]
+
+
+def _check_not_stuck(assignment: Assignment, backlog: Backlog, obstacle: str, now_ms: int) -> None:
+    """A run that fails is a finding."""
+    blocked_ms = now_ms - (assignment.work.rewrite_blocked_ms or now_ms)
+    if blocked_ms > _STUCK_MS + backlog.limits.grace_ms:
+        raise PreconditionError(
+            f"blocked for {as_duration(blocked_ms)}: {obstacle}",
+            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
+        )

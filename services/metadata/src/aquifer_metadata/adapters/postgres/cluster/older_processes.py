@@ -1,0 +1,35 @@
+"""Records that processes of an earlier release are running, for all replicas of the service."""
+
+from collections.abc import Collection
+from typing import Final
+
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.engine.change_signal import OLDER_LISTEN
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+# Bounded on both sides, because the clock may have been set back since.
+_IS_RECENT: Final = "seen_at BETWEEN now() - interval '1 minute' AND now() + interval '1 minute'"
+_RECORD: Final = text(f"""
+WITH forgotten AS (DELETE FROM older_process WHERE NOT ({_IS_RECENT}) AND caller <> ALL (CAST(:callers AS text[])))
+INSERT INTO older_process SELECT unnest(CAST(:callers AS text[])), now()
+ON CONFLICT (caller) DO UPDATE SET seen_at = excluded.seen_at
+""")
+_FIND: Final = text(f"""
+SELECT caller FROM older_process WHERE {_IS_RECENT}
+UNION ALL
+SELECT 'a metadata service' FROM pg_stat_activity WHERE datname = current_database() AND query = :listen
+LIMIT 1
+""")
+
+
+async def record_older_processes(database: Database, callers: Collection[str]) -> None:
+    """Notes that they are running now."""
+    await database.write(lambda each: each.execute(_RECORD, {"callers": sorted(callers)}))
+
+
+async def older_process(connection: AsyncConnection) -> str | None:
+    """Describes one that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
+    found: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
+    return found

@@ -1,0 +1,170 @@
+"""`SegmentReplacement` on PostgreSQL."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from aquifer_core.capabilities.segment_replacement import Replacement
+from aquifer_core.config.topic import DISKLESS_ENABLE, is_compacted_remotely, is_true
+from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.remote_log import segment_lifecycle as lifecycle
+from aquifer_core.remote_log.replacement import check_inputs
+from aquifer_core.state import RemoteLogSegmentState
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.older_processes import older_process
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
+from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
+from aquifer_metadata.adapters.postgres.remote_log.rows import (
+    Columns,
+    partition_key,
+    segment_values,
+)
+from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
+    apply_update,
+    find_overlapping,
+    find_segment,
+    retire_replaced,
+    take_partition,
+)
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
+
+_STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
+_FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+
+# Before the partition's lock, as a change of the topic takes them.
+_LOCK_TOPIC: Final = text("SELECT FROM topic WHERE topic_id = :topic_id FOR SHARE")
+_CONDITIONS: Final = text(f"""
+SELECT t.configs, {TOPIC_PAUSED} OR {DELETION_SUSPENDED} AS is_recovering,
+  EXISTS ({STATE_IN_USE.text}) AS uses_metadata_topic,
+  EXISTS (SELECT FROM task_pause p WHERE p.topic = t.name
+    AND (p.partition = -1 OR (p.topic_id, p.partition) = (t.topic_id, :partition))) AS is_paused,
+  EXISTS (SELECT FROM remote_log_partition p
+    WHERE (p.topic_id, p.partition) = (t.topic_id, :partition) AND p.delete_state IS NOT NULL) AS is_deleted
+FROM topic t WHERE t.topic_id = :topic_id
+""")
+_WAS_FINISHED: Final = text(f"""
+SELECT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = :segment_id AND to_state = {_FINISHED:d})
+""")
+
+
+class SqlReplacements:
+    """Implements `SegmentReplacement`."""
+
+    def __init__(
+        self, database: Database, signal: ChangeSignal, clock: Clock, trace_id: Callable[[], str]
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._clock = clock
+        self._trace_id = trace_id
+
+    async def replacement_obstacle(
+        self, topic_id_partition: TopicIdPartition, *, compacts: bool
+    ) -> str:
+        return await self._database.read(lambda each: _obstacle(each, topic_id_partition, compacts))
+
+    async def begin_replacement(self, replacement: Replacement) -> int:
+        output, origin = replacement.output, self._origin(replacement, "rewrite started")
+        lifecycle.check_new_segment(output)
+
+        async def work(connection: AsyncConnection) -> int:
+            partition = await _take(connection, replacement)
+            if (known := await find_segment(connection, output.segment_id)) is not None:
+                lifecycle.check_same_segment(known, replacement.at(known.generation).output)
+                return known.generation
+            await _check(connection, replacement)
+            added = replacement.at(partition["generation"] + 1).output
+            values = {**segment_values(added), **origin, "version": partition["version"]}
+            if not await connection.scalar(statements.ADD, values):
+                raise _lost(replacement, "its id has been used before")
+            return added.generation
+
+        generation = await self._database.write(work)
+        self._signal.changed(partition_signal(output.topic_id_partition))
+        return generation
+
+    async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
+        output = replacement.output
+        origin = self._origin(replacement, "compacted" if replacement.compacts else "rewritten")
+
+        async def work(connection: AsyncConnection) -> None:
+            if await connection.scalar(_WAS_FINISHED, segment_values(output)):
+                return
+            partition = await _take(connection, replacement)
+            begun = await find_segment(connection, output.segment_id)
+            if begun is not None and begun.state is _FINISHED:
+                return  # by a repetition that had the lock first
+            if begun is None or begun.state is not _STARTED:
+                raise _lost(replacement, "it has been rolled back")
+            if begun.generation != partition["generation"]:
+                raise _lost(replacement, "another replacement has begun since")
+            await _check(connection, replace(replacement, output=begun))
+            done = replace(begun, state=_FINISHED, custom_metadata=output.custom_metadata)
+            change = {"from_state": int(_STARTED), "version": partition["version"]}
+            await apply_update(
+                connection, _STARTED, _FINISHED, {**segment_values(done), **origin, **change}
+            )
+            await retire_replaced(connection, done, origin, keep_ms=keep_inputs_ms)
+
+        await self._database.write(work)
+        self._signal.changed(partition_signal(output.topic_id_partition))
+
+    def _origin(self, replacement: Replacement, reason: str) -> Mapping[str, Any]:
+        return {
+            "writer_leader_epoch": replacement.leader_epoch,
+            "trace_id": self._trace_id(),
+            "now_ms": self._clock.now_ms(),
+            "reason": reason,
+        }
+
+
+async def _take(connection: AsyncConnection, replacement: Replacement) -> Columns:
+    tip = replacement.output.topic_id_partition
+    await connection.execute(_LOCK_TOPIC, partition_key(tip).values)
+    return await take_partition(connection, tip, replacement.leader_epoch)
+
+
+async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
+    output, tip = replacement.output, replacement.output.topic_id_partition
+    if obstacle := await _obstacle(connection, tip, replacement.compacts):
+        raise PreconditionError(
+            f"no segment of {tip} can be replaced: {obstacle}",
+            reason=ErrorReason.INVALID_PARTITION_TRANSITION,
+        )
+    check_inputs(output, replacement.input_ids, await find_overlapping(connection, output))
+
+
+async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts: bool) -> str:
+    row = (await connection.execute(_CONDITIONS, partition_key(tip).values)).one_or_none()
+    # Apache Kafka's topics have no row.
+    if row is None or row.is_deleted or not is_true(row.configs, DISKLESS_ENABLE):
+        return "it is not a diskless topic of this cluster"
+    for applies, obstacle in (
+        (
+            compacts and not is_compacted_remotely(row.configs),
+            "its cleanup.policy does not have compact",
+        ),
+        (row.is_recovering, "its expiration is paused; see `aquifer metadata confirm`"),
+        (row.is_paused, "it is paused; see `aquifer partitions resume`"),
+        (
+            row.uses_metadata_topic,
+            "segment metadata is in the metadata topic; see `aquifer metadata import`",
+        ),
+    ):
+        if applies:
+            return obstacle
+    if caller := await older_process(connection):
+        return f"a process of an earlier release has run in the last minute ({caller}); finish the upgrade"
+    return ""
+
+
+def _lost(replacement: Replacement, cause: str) -> ConcurrentUpdateError:
+    return ConcurrentUpdateError(
+        f"segment {replacement.output.segment_id.id} replaces nothing, because {cause}; begin again with a new id"
+    )
