@@ -1,11 +1,12 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
+python -m bench merge           its parts are replay and compaction, which take about five minutes each
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
 AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far` and `kafka`.
@@ -39,6 +40,7 @@ from bench.far import parts as far
 from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
 from bench.manager.parts import PARTS as MANAGER_PARTS
+from bench.merge import PARTS as MERGE_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.new_broker import measure as measure_new_broker
@@ -65,6 +67,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "metadata": {"": measure_metadata},
     "metadata_topic": {"": measure_metadata_topic},
     "manager": dict(MANAGER_PARTS),
+    "merge": dict(MERGE_PARTS),
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
@@ -95,6 +98,7 @@ LONG = frozenset(
         "far",
         "growth",
         "manager",
+        "merge",
         "stores",
         "tracing",
         "transactions",

@@ -106,7 +106,6 @@ async def test_topics_are_coordinated_by_default_if_all_brokers_are_stateless(me
         {"diskless.enable": "true"},
         {"diskless.enable": "false"},
         {"diskless.enable": "true", "diskless.mode": "leader"},
-        {"cleanup.policy": "compact, delete"},
     ]
 
     plain, diskless, *refused = await metadata.create_topics(
@@ -116,7 +115,7 @@ async def test_topics_are_coordinated_by_default_if_all_brokers_are_stateless(me
     assert is_coordinated(plain.topic.configs)
     assert is_coordinated(diskless.topic.configs)
     assert [declared_configs(each.topic.configs) for each in (plain, diskless)] == configs[:2]
-    keys = ("diskless.enable", "diskless.mode", "cleanup.policy")
+    keys = ("diskless.enable", "diskless.mode")
     for key, each in zip(keys, refused, strict=True):
         assert each.reason is ErrorReason.INVALID_CONFIGURATION
         assert each.message.startswith(key)

@@ -39,6 +39,8 @@ def test_a_segment_has_its_epochs_in_order_and_null_for_an_unknown_timestamp() -
         "broker_id": 1,
         "leader_epochs": [{"epoch": 2, "start_offset": 10}, {"epoch": 5, "start_offset": 15}],
         "txn_index_empty": False,
+        "generation": 0,
+        "compacted": False,
     }
 
 

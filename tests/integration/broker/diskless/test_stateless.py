@@ -55,8 +55,9 @@ async def test_unchanged_applications_outlive_all_their_stateless_brokers(coordi
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         resource = ConfigResource("topic", "t", set_config={"retention.ms": "-1"})
         admin.alter_configs([resource])[resource].result(60)
+        create_topic(cluster.bootstrap, "changelog", cleanup_policy="compact")
         with pytest.raises(KafkaException, match=r"INVALID_CONFIG.*add a broker with a disk"):
-            create_topic(cluster.bootstrap, "changelog", cleanup_policy="compact")
+            create_topic(cluster.bootstrap, "classic", diskless_enable="false")
 
     await in_thread(transact_and_configure)
     assert await read(cluster, 20) == VALUES[10:]

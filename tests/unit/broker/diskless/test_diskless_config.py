@@ -1,7 +1,7 @@
 """`diskless.enable` and the configs that it excludes."""
 
 import pytest
-from aquifer_broker.config.topic_config import validate_topic_configs
+from aquifer_broker.config.topic_config import effective_log_config, validate_topic_configs
 from aquifer_broker.log.config import LogConfig
 from aquifer_core.config.declared import (
     configs_to_store,
@@ -31,6 +31,22 @@ def test_constraints_hold_for_a_topic_that_is_or_was_diskless(key, value):
     for configs, before in ((DISKLESS, None), ({}, DISKLESS), ({}, switched_back)):
         with pytest.raises(InvalidConfigurationError, match=f"{key}.*diskless"):
             check_topic_configs({**configs, key: value}, before=before)
+
+
+def test_a_coordinated_topic_is_compacted_only_by_a_policy_of_its_own():
+    """DL-43."""
+    coordinated, compacting = (
+        DISKLESS | {"diskless.mode": "coordinator"},
+        LogConfig(cleanup_policy=frozenset({"compact"})),
+    )
+    own = coordinated | {"cleanup.policy": "compact"}
+    check_topic_configs(own)
+    config = effective_log_config(own, LogConfig())
+    assert (config.compact, config.tiered, config.aquifer_expiration_paused) == (True, True, False)
+    with pytest.raises(InvalidConfigurationError, match=r"a cleanup\.policy of its own"):
+        validate_topic_configs(coordinated, defaults=compacting, remote_storage_available=True)
+    inherited = effective_log_config(coordinated, compacting)
+    assert (inherited.compact, inherited.aquifer_expiration_paused) == (False, True)
 
 
 @pytest.mark.parametrize(

@@ -96,6 +96,7 @@ class TaskChoice(StrEnum):
     EXPIRATION = "expiration"
     FOLLOWER = "follower"
     SCRUB = "scrub"
+    REWRITE = "rewrite"
 
 
 TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]

@@ -10,7 +10,6 @@ class RewriteConfig:
     """The settings of a diskless topic by which its remote segments are merged and compacted."""
 
     segment_bytes: int
-    segment_ms: int
     index_interval_bytes: int
     file_delete_delay_ms: int
     compact: bool

@@ -171,7 +171,6 @@ class RewriteConfig(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SEGMENT_BYTES_FIELD_NUMBER: _builtins.int
-    SEGMENT_MS_FIELD_NUMBER: _builtins.int
     INDEX_INTERVAL_BYTES_FIELD_NUMBER: _builtins.int
     FILE_DELETE_DELAY_MS_FIELD_NUMBER: _builtins.int
     COMPACT_FIELD_NUMBER: _builtins.int
@@ -181,8 +180,6 @@ class RewriteConfig(_message.Message):
     MAX_COMPACTION_LAG_MS_FIELD_NUMBER: _builtins.int
     segment_bytes: _builtins.int
     """`segment.bytes`."""
-    segment_ms: _builtins.int
-    """`segment.ms`."""
     index_interval_bytes: _builtins.int
     """`index.interval.bytes`."""
     file_delete_delay_ms: _builtins.int
@@ -201,7 +198,6 @@ class RewriteConfig(_message.Message):
         self,
         *,
         segment_bytes: _builtins.int = ...,
-        segment_ms: _builtins.int = ...,
         index_interval_bytes: _builtins.int = ...,
         file_delete_delay_ms: _builtins.int = ...,
         compact: _builtins.bool = ...,
@@ -212,7 +208,7 @@ class RewriteConfig(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "delete_retention_ms", b"delete_retention_ms", "file_delete_delay_ms", b"file_delete_delay_ms", "index_interval_bytes", b"index_interval_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_cleanable_dirty_ratio", b"min_cleanable_dirty_ratio", "min_compaction_lag_ms", b"min_compaction_lag_ms", "segment_bytes", b"segment_bytes", "segment_ms", b"segment_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "delete_retention_ms", b"delete_retention_ms", "file_delete_delay_ms", b"file_delete_delay_ms", "index_interval_bytes", b"index_interval_bytes", "max_compaction_lag_ms", b"max_compaction_lag_ms", "min_cleanable_dirty_ratio", b"min_cleanable_dirty_ratio", "min_compaction_lag_ms", b"min_compaction_lag_ms", "segment_bytes", b"segment_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, d
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.rewrite.stretches import Stretch
@@ -111,6 +112,8 @@ def _split(data: bytes, wanted: range) -> tuple[list[RecordBatch], bytes]:
 
 def _corrupt(segment: RemoteLogSegmentMetadata, problem: str) -> CorruptSegmentError:
     segment_id = str(segment.segment_id.id)
+    topic = shell_arguments(segment.topic_id_partition.topic)
     return CorruptSegmentError(
-        f"segment {segment_id} {problem}; run `aquifer scrub`", metadata={"segmentId": segment_id}
+        f"segment {segment_id} {problem}; run `aquifer scrub {topic}`",
+        metadata={"segmentId": segment_id},
     )

@@ -40,7 +40,7 @@ class Limits:
     @classmethod
     def of(cls, config: RewriteConfig, retention: EffectiveRetention) -> Self:
         """The limits of a topic."""
-        span_ms = min(_DAY_MS, config.segment_ms, _share(retention.retention_ms))
+        span_ms = min(_DAY_MS, _share(retention.retention_ms))
         lag_ms = min(config.max_compaction_lag_ms, _MAX_COMPACTION_LAG_MS)
         # A merged segment is young for as long as its newest record is.
         slack_ms = (lag_ms - config.min_compaction_lag_ms) // 2 if config.compact else LONG_MAX

@@ -12,6 +12,7 @@ from aquifer_core.ports import Clock
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
 from aquifer_core.remote_log.replacement import check_inputs
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shell_arguments
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -151,7 +152,10 @@ async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts
             "its cleanup.policy does not have compact",
         ),
         (row.is_recovering, "its expiration is paused; see `aquifer metadata confirm`"),
-        (row.is_paused, "it is paused; see `aquifer partitions resume`"),
+        (
+            row.is_paused,
+            f"it is paused; run `aquifer partitions resume {shell_arguments(tip.topic)}`",
+        ),
         (
             row.uses_metadata_topic,
             "segment metadata is in the metadata topic; see `aquifer metadata import`",
