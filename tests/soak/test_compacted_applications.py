@@ -44,12 +44,10 @@ async def until_compacted(stack, *suffixes):
     )
 
     async def are_compacted():
-        listed = json.loads((await aquifer.run("--json", "topics", "list")).out)["topics"]
+        names = [each["topic"] for each in (await aquifer.json("topics", "list"))["topics"]]
         for suffix in suffixes:
-            [name] = [each["name"] for each in listed if each["name"].endswith(suffix)]
-            segments = json.loads((await aquifer.run("--json", "segments", "list", name)).out)[
-                "segments"
-            ]
+            [name] = [each for each in names if each.endswith(suffix)]
+            segments = (await aquifer.json("segments", "list", name))["segments"]
             assert any(
                 each["compacted"] and each["state"] == "COPY_SEGMENT_FINISHED" for each in segments
             ), name

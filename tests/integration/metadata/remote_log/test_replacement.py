@@ -176,7 +176,7 @@ async def test_retention_leaves_the_inputs_for_the_grace_period(partition):
     ],
 )
 async def test_an_output_that_is_not_exactly_its_inputs_is_refused(
-    partition, first, last, epochs, inputs, error
+    partition, *, first, last, epochs, inputs, error
 ):
     before = await partition.states()
     with pytest.raises(error):

@@ -1,11 +1,14 @@
 """Segments that could not be deleted are published until they are gone (SR-17, SR-35)."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.remote_log.partition_role import TopicConfig
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from fixtures.manager.segments import Segment, batch
 from fixtures.manager.tasks import TIP, TaskWorld
@@ -93,6 +96,15 @@ async def test_a_deleted_topic_leaves_no_failure_behind(world: TaskWorld) -> Non
 async def test_deletions_that_succeed_are_not_published(world: TaskWorld) -> None:
     await failing_world(world, 0)
     await world.expire()
+    await world.failures.flush()
+    assert world.failure_topic.records == []
+
+
+async def test_deleting_a_replaced_segment_writes_no_tombstone(world: TaskWorld) -> None:
+    """The topic is compacted, so its own replaced segments would feed it for ever."""
+    started = Segment(tip=TIP, batches=[batch(0)]).metadata()
+    state = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+    world.failures.deleted(replace(started, state=state, broker_id=REPLACED_BROKER_ID))
     await world.failures.flush()
     assert world.failure_topic.records == []
 

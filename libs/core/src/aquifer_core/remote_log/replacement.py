@@ -14,6 +14,8 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 REPLACED: Final = "replaced"
 """The reason in the history of a segment that another has replaced."""
 
+REPLACED_BROKER_ID: Final = -2
+"""The `broker_id` of a replaced segment until the first attempt to delete it."""
 MAX_REWRITTEN_BYTES: Final = 64 << 20
 """No segments are joined beyond this size."""
 FAN_IN: Final = 8

@@ -11,6 +11,7 @@ from typing import Protocol
 import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock, RemoteStorageManager
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -92,7 +93,9 @@ class DeletionFailures:
         """
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
-        if known is not None or segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED:
+        is_started = segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+        # A tombstone for every replaced segment would make the topic's own compaction feed it.
+        if known is not None or (is_started and segment.broker_id != REPLACED_BROKER_ID):
             self._unpublished[key] = None
 
     def last_failure_ms(self, segment: RemoteLogSegmentMetadata) -> int:

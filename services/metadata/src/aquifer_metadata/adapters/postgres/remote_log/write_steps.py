@@ -6,7 +6,7 @@ from typing import Any
 
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
-from aquifer_core.remote_log.replacement import REPLACED, outdated_segments
+from aquifer_core.remote_log.replacement import REPLACED, REPLACED_BROKER_ID, outdated_segments
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -95,7 +95,10 @@ async def retire_replaced(
     for each in await find_overlapping(connection, segment):
         if each.segment_id.id in outdated_segments([segment, each]):
             after = replace(
-                each, state=_State.DELETE_SEGMENT_STARTED, event_timestamp_ms=origin["now_ms"]
+                each,
+                state=_State.DELETE_SEGMENT_STARTED,
+                broker_id=REPLACED_BROKER_ID,
+                event_timestamp_ms=origin["now_ms"],
             )
             # A watch needs a version for each event.
             version = (await take_partition(connection, each.topic_id_partition, None))["version"]
