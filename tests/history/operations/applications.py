@@ -167,6 +167,7 @@ class Applications:
         producer.produce(
             place[0],
             value_of(token),
+            sent.key,
             partition=place[1],
             timestamp=int(sent.time_s * 1000) - AGE_MS,
             on_delivery=delivered,

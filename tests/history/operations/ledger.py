@@ -6,11 +6,12 @@ Every record is a unique token such as `<<17>>`, so the tokens in an object say 
 import re
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import pairwise, permutations
 
 _TOKEN = re.compile(rb"<<(\d+)>>")
+_KEYS = 7
 
 
 def value_of(token):
@@ -42,6 +43,7 @@ class Sent:
     attempt: Attempt | None = None
     offset: int | None = None
     acknowledged_s: float | None = None
+    key: str = ""
 
     def may_precede(self, other):
         """In the log of `other`, whose offset is known."""
@@ -57,19 +59,22 @@ class Ledger:
     Attributes:
         excused: They may be absent, because the operator has deleted them or accepted their loss.
         destroyed: Their object is lost. That excuses nothing until a command has said so.
+        repeat_keys: The topics whose next records have one of a few keys. All other keys are unique, so compaction must keep them.
     """
 
     sent: list = field(default_factory=list)
     attempts: list = field(default_factory=list)
     excused: set = field(default_factory=set)
     destroyed: set = field(default_factory=set)
+    repeat_keys: set = field(default_factory=set)
     rebuilds: int = 0
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def send(self, topic, partition, attempt=None):
         with self._lock:
-            self.sent.append(Sent(topic, partition, time.time(), attempt))
-            token = len(self.sent) - 1
+            token = len(self.sent)
+            key = f"repeated-{token % _KEYS}" if topic in self.repeat_keys else str(token)
+            self.sent.append(Sent(topic, partition, time.time(), attempt, key=key))
         if attempt:
             attempt.tokens.append(token)
         return token
@@ -105,6 +110,7 @@ class Ledger:
         """Examples by kind. `served` has every token that a read_committed consumer got."""
         (plain, attempts), counts = promises, Counter(served)
         allowed = counts.keys() | self.excused
+        allowed |= self._superseded(allowed)
         shown = [each for each in attempts if not counts.keys().isdisjoint(each.tokens)]
         tokens = {
             "lost": plain - allowed,
@@ -149,6 +155,20 @@ class Ledger:
             if after.input_offset <= before.input_offset and after.rebuilds == before.rebuilds
         ]
         return {kind: examples for kind, examples in found.items() if examples}
+
+    def _superseded(self, accounted):
+        """The tokens that compaction may remove. A record of an aborted transaction supersedes nothing."""
+        by_key = defaultdict(list)
+        for token, each in enumerate(self.sent[:]):
+            by_key[each.topic, each.partition, each.key].append((token, each))
+        return {
+            token
+            for records in by_key.values()
+            for (token, each), (other, later) in permutations(records, 2)
+            if other in accounted
+            and not (later.attempt and later.attempt.committed is False)
+            and (later.offset in (None, -1) or each.may_precede(later))
+        }
 
     def _described(self, token):
         each = self.sent[token]

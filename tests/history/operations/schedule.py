@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from history import coordinators, faults
 from history.cluster import LEASE_S
-from history.operations import actions, disasters
+from history.operations import actions, disasters, rewrites
 from history.operations.applications import INPUT, RESULTS
 from history.operations.site import SHAPES, topics_of
 
@@ -38,6 +38,8 @@ _OPERATIONS = (
     (actions.add_partitions, 1, "topic"),
     (actions.delete_records, 3, "topic"),
     (actions.expire, 4, "topic"),
+    (rewrites.merge, 3, "topic"),
+    (rewrites.compact, 3, "topic"),
     (actions.delete_and_undelete, 5, "topic"),
     (actions.lose_segment_object, 4, "topic"),
     (actions.lose_wal_file, 3, "topic"),

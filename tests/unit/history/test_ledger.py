@@ -46,6 +46,24 @@ def test_a_lost_object_excuses_its_records_only_once_the_operator_has_accepted_i
     assert ledger.violations(ledger.promises(), [3, 4, 7, 8]) == {}
 
 
+@pytest.mark.parametrize(
+    ("key", "committed", "offset", "served", "kinds"),
+    [
+        ("k", True, 6, [1], set()),
+        ("other", True, 6, [1], {"lost"}),
+        ("k", True, 4, [1], {"lost"}),
+        ("k", None, 6, [], {"lost"}),
+        ("k", False, 6, [1], {"lost"}),
+    ],
+)
+def test_compaction_may_remove_a_record_only_for_a_later_one_of_its_key(
+    *, key, committed, offset, served, kinds
+):
+    later = Sent("a", 0, 2, Attempt(0, 0, 0, committed), offset, key=key)
+    ledger = Ledger([Sent("a", 0, 1, offset=5, key="k"), later])
+    assert ledger.violations(ledger.promises(), served).keys() == kinds
+
+
 def test_deleting_records_excuses_only_those_that_may_precede_the_first_kept_one():
     before = [Sent("a", 0, 1, offset=4), Sent("a", 0, 1), Sent("a", 0, 2.5, offset=-1)]
     kept = Sent("a", 0, 2, offset=5, acknowledged_s=3)
