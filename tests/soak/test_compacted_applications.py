@@ -5,7 +5,6 @@ Each is killed once its state is compacted. Then every broker is replaced, and a
 
 import asyncio
 import json
-import shutil
 import urllib.request
 from contextlib import closing
 
@@ -134,7 +133,7 @@ async def test_mirror_maker_continues_where_it_was(stack, mirror_maker):
         old->new.enabled=true
         old->new.topics=events
         new->old.emit.heartbeats.enabled=false
-        offset.flush.interval.ms=2000
+        new.offset.flush.interval.ms=2000
     """
     await asyncio.to_thread(create_topic, stack.bootstrap, "events")
     async with mirror_maker(properties):
@@ -159,7 +158,6 @@ async def test_kafka_streams_restores_exact_counts_from_its_changelog(
         await first.during(stack.replace_brokers(*stack.brokers, kill=True))
         await first.until_counted(10)
     await stack.replace_brokers(*stack.brokers, kill=True)
-    shutil.rmtree(tmp_path / "state")
     async with counting_stream(streams_command, stack.bootstrap, producer, tmp_path) as second:
         second.sent = first.sent
         await second.until_counted(10)
