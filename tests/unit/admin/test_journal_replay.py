@@ -198,6 +198,15 @@ def test_the_journal_takes_over_after_the_segments_or_at_a_gap_that_it_can_fill(
     assert (part.start_offset, part.released_offset, part.released_epoch, part.gaps) == expected
 
 
+@pytest.mark.parametrize("abandoned_end", [14, 30])
+def test_records_that_were_given_up_before_a_conversion_do_not_displace_the_journal(abandoned_end):
+    kept = RemoteLogSegmentMetadata(
+        start_offset=10, end_offset=14, segment_leader_epochs={3: 10, 4: 12}
+    )
+    part = find_tiered_part([segment(0, 9), kept, segment(10, abandoned_end)], 0, lambda _: True)
+    assert (part.last, part.released_epoch, part.gaps) == (kept, 4, [])
+
+
 def test_a_brokers_files_keep_their_order_when_uploads_overtake_each_other():
     files = [
         WalFile(id=WalFileId(1, broker, 1, sequence), size_bytes=1, created_ms=created_ms)

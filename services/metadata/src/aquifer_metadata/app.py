@@ -16,6 +16,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import (
     add_ClusterRecoveryServiceServicer_to_server,
 )
+from aquifer.metadata.v1.conversion_service_pb2_grpc import add_ConversionServiceServicer_to_server
 from aquifer.metadata.v1.database_service_pb2_grpc import add_DatabaseServiceServicer_to_server
 from aquifer.metadata.v1.group_lag_service_pb2_grpc import add_GroupLagServiceServicer_to_server
 from aquifer.metadata.v1.group_state_service_pb2_grpc import add_GroupStateServiceServicer_to_server
@@ -66,6 +67,8 @@ from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
 from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
 from aquifer_metadata.adapters.postgres.cluster.transactions import SqlTransactionStore
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
+from aquifer_metadata.adapters.postgres.conversion.driver import ConversionDriver
+from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionStore
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
@@ -93,6 +96,7 @@ from aquifer_metadata.servicer.cluster_metadata_servicer import (
     ClusterStores,
 )
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
+from aquifer_metadata.servicer.conversion_servicer import ConversionServicer
 from aquifer_metadata.servicer.database_guard import DatabaseGuard
 from aquifer_metadata.servicer.database_servicer import DatabaseServicer
 from aquifer_metadata.servicer.group_lag_servicer import GroupLagServicer
@@ -234,6 +238,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         for loop in _history_loops(settings, manager):
             await stack.enter_async_context(loop)
         server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
+        await stack.enter_async_context(_serve_conversions(server, database, signal))
         wal = SqlWalCatalog(database)
         server.add(
             add_WalMetadataServiceServicer_to_server,
@@ -314,6 +319,15 @@ def _remote_log_manager(
     )
 
 
+def _serve_conversions(
+    server: GrpcServer, database: Database, signal: ChangeSignal
+) -> SupervisedLoop:
+    loop = ConversionDriver(database, signal).loop
+    servicer = ConversionServicer(SqlConversionStore(database), loop.wake)
+    server.add(add_ConversionServiceServicer_to_server, servicer)
+    return loop
+
+
 def _history_loops(
     settings: MetadataSettings, manager: PostgresRemoteLogMetadataManager
 ) -> list[SupervisedLoop]:
@@ -338,6 +352,7 @@ def _wal_loops(
     return [
         loop("WAL epoch", partial(epochs.tick, database, signal)),
         loop("WAL pins of deleted topics", catalog.release_deleted_topics),
+        loop("WAL pins of converted topics", catalog.release_converted_topics),
         loop("release of coordinated logs", partial(release_logs, database)),
     ]
 

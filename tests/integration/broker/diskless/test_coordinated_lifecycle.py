@@ -60,7 +60,7 @@ def own_configs(bootstrap, topic):
     return {key: each.value for key, each in entries.items() if each.source == own}
 
 
-async def test_the_mode_is_fixed_at_creation_and_tools_converge(coordinated_cluster, command):
+async def test_a_coordinated_topic_stays_one_and_tools_converge(coordinated_cluster, command):
     cluster = coordinated_cluster
     await command.json("topics", "create", "t", "--diskless-mode", "coordinator")
     await command.json("topics", "create", "led", "--diskless")
@@ -75,7 +75,6 @@ async def test_the_mode_is_fixed_at_creation_and_tools_converge(coordinated_clus
             ("t", COORDINATED, {"diskless.mode": None}, "keep diskless.mode=coordinator"),
             ("t", COORDINATED, {"diskless.enable": "false"}, "always diskless"),
             ("t", COORDINATED, {"diskless.enable": None}, "always diskless"),
-            ("led", {"diskless.enable": "true"}, COORDINATED, "copy the records"),
         ):
             whole = {key: value for key, value in (before | change).items() if value}
             for configs, legacy in ((change, False), (whole, True)):
@@ -86,7 +85,7 @@ async def test_the_mode_is_fixed_at_creation_and_tools_converge(coordinated_clus
             with pytest.raises(InvalidConfigurationError, match=remedy):
                 await client.alter_configs(ConfigResource.TOPIC, topic, change)
     refused = await command.run("topics", "alter", "t", "--set", "diskless.mode=leader")
-    assert (refused.code, "fixed when a topic is created" in refused.err) == (1, True)
+    assert (refused.code, "cannot be converted back" in refused.err) == (1, True)
 
     declared = COORDINATED | {"min.insync.replicas": "2"}
     await in_thread(partial(alter, cluster.bootstrap, "t", declared, legacy=True))

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
+from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.replication.follower import FollowerLog
 from aquifer_broker.replication.partition import PartitionContext
 from aquifer_broker.replication.replica import Replica
@@ -18,6 +19,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.entries import Marker
 from fixtures.broker.logs import TOPIC_ID, client_batch
 from fixtures.faults.held_disk import HeldCall
 from fixtures.faults.power_cut import PowerCut
@@ -236,3 +238,23 @@ async def test_truncation_by_the_leader_keeps_the_rank_of_a_log(broker):
     await FollowerLog(broker.partition).truncate(0, 1)
     end = read_log_end(broker.log)
     assert (end.leader_epoch, end.offset, end.synced_epoch) == (0, 1, 2)
+
+
+async def test_a_sealed_log_takes_only_markers_and_those_until_it_is_stable(broker):
+    def append(records, origin):
+        return broker.partition.append(records, leader_epoch=0, require_min_isr=True, origin=origin)
+
+    marker = Marker(0, 0, 1, 7, 0, 0, True).batch()
+    await append(
+        client_batch(producer_id=7, epoch=0, sequence=0, transactional=True), AppendOrigin.CLIENT
+    )
+    broker.fetch(2, 1)
+    broker.partition.is_sealed = True
+
+    with pytest.raises(NotLeaderError, match="becoming coordinated"):
+        await broker.append()
+    await append(marker, AppendOrigin.COORDINATOR)
+    broker.fetch(2, 2)
+    with pytest.raises(NotLeaderError, match="becoming coordinated"):
+        await append(marker, AppendOrigin.COORDINATOR)
+    assert broker.log.last_stable_offset == broker.log.log_end_offset == 2

@@ -184,7 +184,7 @@ async def create(
         str | None,
         typer.Option(
             metavar="leader|coordinator",
-            help=f"Short for --diskless --config {DISKLESS_MODE}=MODE. Cannot be changed later.",
+            help=f"Short for --diskless --config {DISKLESS_MODE}=MODE. A coordinated topic stays one.",
         ),
     ] = None,
     topic_id: Annotated[

@@ -26,6 +26,7 @@ from aquifer_admin.terminal.render import (
     table,
     with_notices,
 )
+from aquifer_admin.topics.conversion import read_conversion
 from aquifer_admin.wal.pins import coordinated_pins
 
 _EXPLANATION = (
@@ -44,6 +45,12 @@ _PIN = (
     Column(key="reason", header="REASON"),
     Column(key="oldest_age_ms", header="FOR", show=as_duration, justify="right"),
     Column(key="waiting_for", header="WAITING FOR", wraps=True),
+)
+_PENDING = (
+    Column(key="partition", header="PARTITION", justify="right"),
+    Column(key="reason", header="REASON"),
+    Column(key="for_ms", header="FOR", show=as_duration, justify="right"),
+    Column(key="text", header="TEXT", wraps=True),
 )
 
 
@@ -98,6 +105,17 @@ async def why(
     defaults = await read_topic_defaults(session.metadata, snapshot)
     if advice := retention_of(found.configs, defaults).advice(topic):
         body = stacked(body, advice)
+    if conversion := await read_conversion(session.metadata, found):
+        pending = [
+            asdict(each)
+            for each in conversion.pending
+            if None in (partition, each.partition) or partition == each.partition
+        ]
+        document["conversion"] = asdict(conversion) | {"pending": pending}
+        title = (
+            f"Conversion to a coordinated topic: {conversion.phase}, attempt {conversion.attempt}"
+        )
+        body = stacked(body, table(title, _PENDING, pending))
     if is_coordinated(found.configs):
         document["wal_pins"] = [
             {key: value for key, value in asdict(each).items() if key != "files"}

@@ -51,6 +51,7 @@ from aquifer_admin.health.tiering import (
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
+from aquifer_admin.topics.conversion import read_stuck_conversions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,6 +127,7 @@ async def read_health(session: Session) -> Health:
             *apache_findings(health.apache, snapshot),
             *tiering_findings(due),
             *default_findings(snapshot),
+            *(await _conversions(session, snapshot) if is_trusted else ()),
             *health.audit.findings,
         ]
     )
@@ -186,6 +188,13 @@ async def _observe(
         producers,
     )
     return managed
+
+
+async def _conversions(session: Session, snapshot: cluster_pb2.ClusterSnapshot) -> list[Finding]:
+    try:
+        return await read_stuck_conversions(session.metadata, snapshot)
+    except AquiferError as error:
+        return [failed_check("conversions", Role.METADATA, error)]
 
 
 async def _tiering(

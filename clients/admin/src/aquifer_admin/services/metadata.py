@@ -7,6 +7,7 @@ from aquifer.metadata.v1 import access_control_service_pb2 as access_control_pb2
 from aquifer.metadata.v1 import audit_service_pb2 as audit_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_metadata_pb2
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as cluster_recovery_pb2
+from aquifer.metadata.v1 import conversion_service_pb2 as conversion_pb2
 from aquifer.metadata.v1 import database_service_pb2 as database_pb2
 from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb2
 from aquifer.metadata.v1 import journal_service_pb2 as journal_pb2
@@ -19,6 +20,7 @@ from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlSer
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceStub
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
@@ -103,6 +105,11 @@ class Metadata(Peer):
         )
         self.restore_journal = Unary(
             self, cluster_recovery.RestoreJournal, cluster_recovery_pb2.RestoreJournalRequest
+        )
+
+        conversion = ConversionServiceStub(self.channel)
+        self.list_conversions = Stream(
+            self, conversion.ListConversions, conversion_pb2.ListConversionsRequest
         )
 
         database = DatabaseServiceStub(self.channel)

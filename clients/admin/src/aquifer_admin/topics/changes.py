@@ -4,7 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.config.conversion import conversion_of
+from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import require_unambiguous
 from aquifer_admin.services.metadata import Metadata
@@ -58,7 +61,18 @@ async def alter_topic(
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
     notices = await read_disk_notices(metadata, name, settings.configs)
+    if not validate_only and any(each.key == DISKLESS_MODE for each in changes):
+        notices += await _conversion_notices(metadata, name)
     return Alteration(extended=extended, settings=settings, notices=notices)
+
+
+async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
+    topics = (await metadata.snapshot()).topics
+    if not any(each.name == name and conversion_of(each.configs) for each in topics):
+        return ()
+    return (
+        f"{name} is being converted; `aquifer why {shell_arguments(name)}` shows what is pending.",
+    )
 
 
 async def delete_topics(

@@ -7,6 +7,7 @@ from typing import Final, Self, TypeVar
 
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 
 from aquifer_admin.apache.lookup import logs_of
 from aquifer_admin.apache.positions import apache_positions
@@ -25,6 +26,7 @@ from aquifer_admin.segments.apache_explanations import explain_apache
 from aquifer_admin.segments.explanations import Explanation, read_explanations
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
+from aquifer_admin.topics.conversion import ConversionState, read_conversion
 from aquifer_admin.wal.journal import read_shards
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
@@ -117,6 +119,14 @@ class Queries:
             return await apache_positions(self._session, topic.name)
 
         return await self._read_of_topic(("positions", topic.topic_id), read)
+
+    async def conversion(self, topic: Topic) -> Reading[list[ConversionState]]:
+        """Empty if it has ended."""
+
+        async def read() -> list[ConversionState]:
+            return list(filter(None, [await read_conversion(self._session.metadata, topic)]))
+
+        return await self._read_of_topic(("conversion", topic.topic_id), read)
 
     async def segments(
         self, topic: TopicExtents, partition: int

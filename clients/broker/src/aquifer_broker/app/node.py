@@ -13,6 +13,7 @@ from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     COMPACTION_FEATURE,
+    CONVERSION_FEATURE,
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
@@ -386,7 +387,11 @@ class BrokerNode:
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
-                *((COORDINATED_FEATURE,) if components.services.coordinated_wal else ()),
+                *(
+                    (COORDINATED_FEATURE, CONVERSION_FEATURE)
+                    if components.services.coordinated_wal
+                    else ()
+                ),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),

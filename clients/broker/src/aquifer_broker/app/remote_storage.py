@@ -16,6 +16,7 @@ from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.app.same_cluster import require_same_cluster
+from aquifer_broker.cluster.conversion_client import ConversionClient
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
@@ -32,6 +33,7 @@ from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.tiering.conversion import Conversions
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
@@ -85,6 +87,15 @@ class RemoteStorage:
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
         node_id, view = base.config.node_id, base.view
+        conversions = Conversions(
+            view,
+            base.partitions,
+            client=ConversionClient(await _connect_metadata(running, base), node_id),
+            metadata=self.tiering.metadata,
+            announce=self.tiering.announce_rolled,
+            clock=base.clock,
+        )
+        await running.enter_async_context(conversions.loop)
         storage = Need(
             lambda: store.is_troubled or coordinated_store.is_troubled,
             partial(

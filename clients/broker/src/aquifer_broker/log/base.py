@@ -129,6 +129,10 @@ class Log(ABC):
         """The live state of a producer; do not modify it."""
         return self._state.producers.get(producer_id)
 
+    def producers(self) -> Sequence[ProducerEntry]:
+        """The live state of all producers; do not modify it."""
+        return list(self._state.producers.entries())
+
     def active_producers(self) -> Sequence[ActiveProducer]:
         """For DescribeProducers."""
         return [

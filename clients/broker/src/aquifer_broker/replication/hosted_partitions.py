@@ -1,7 +1,7 @@
 """Reconciles local logs with the cluster metadata and tracks partition leadership."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeVar
@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 import structlog
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config.conversion import is_sealed
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -205,7 +206,7 @@ class HostedPartitions:
             topic.id_of(each.partition)
             for topic in self._view.topics.values()
             for each in topic.partitions
-            if self._node_id in each.replicas
+            if self._node_id in each.replicas and not is_coordinated(topic.configs)
         ]
         self._known_at_start = frozenset(known)
         await self._logs.delete_strays(known)
@@ -330,9 +331,14 @@ class HostedPartitions:
         info = hosted.info
         if isinstance(hosted, CoordinatedPartition):
             hosted.start(may_lead=self._may_act(info))
-        elif not self._may_act(info):
+            return
+        assert isinstance(hosted, Replica)
+        # From the view, because the log gets its config later than its role.
+        configs = self._configs_of(hosted.topic_id_partition)
+        hosted.is_sealed = is_sealed(configs)
+        if is_coordinated(configs) or not self._may_act(info):
             hosted.stop()
-        elif isinstance(hosted, Replica) and not (
+        elif not (
             self._is_recovering(info)
             or self._must_await_remote(hosted.log, info)
             or hosted.log.is_restructuring
@@ -416,7 +422,15 @@ class HostedPartitions:
         info = self._current(topic_id_partition)
         if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
+        if config.is_coordinated != is_coordinated(self._configs_of(topic_id_partition)):
+            return  # It was converted meanwhile, and will be applied again.
         self._applied.pop(topic_id_partition, None)
+        hosted = self._hosted.get((topic_id_partition.topic, topic_id_partition.partition))
+        if config.is_coordinated and (
+            isinstance(hosted, Replica) or topic_id_partition in self.awaited
+        ):
+            # The topic was converted, so all records of this log are tiered.
+            await self._remove(topic_id_partition, deleted=False)
         has_readers = config.is_coordinated and (
             topic_id_partition in self._demanded
             or (topic_id_partition.topic, topic_id_partition.partition) in self._hosted
@@ -502,6 +516,10 @@ class HostedPartitions:
             for each in (topic.gaps if topic else ())
             if each.partition == topic_id_partition.partition
         ]
+
+    def _configs_of(self, topic_id_partition: TopicIdPartition) -> Mapping[str, str]:
+        topic = self._view.topic_by_id(topic_id_partition.topic_id)
+        return {} if topic is None else topic.configs
 
     def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)

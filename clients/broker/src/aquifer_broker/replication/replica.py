@@ -60,12 +60,17 @@ class Follower:
 
 
 class Replica(Partition):
-    """A partition with a log on disk: ISR, follower positions, high watermark and pending acknowledgements."""
+    """A partition with a log on disk: ISR, follower positions, high watermark and pending acknowledgements.
+
+    Attributes:
+        is_sealed: Its topic is about to become coordinated. Once the log is stable to its end, nothing changes it.
+    """
 
     log: PartitionLog
 
     def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
         super().__init__(log, info, context, LogWaiters())
+        self.is_sealed = False
         self._is_start_saved = False
         self._followers: dict[int, Follower] = {}
         self._proposal: IsrChange | None = None
@@ -177,7 +182,7 @@ class Replica(Partition):
         """Appends as the leader. The checks of leadership and the ISR, `before_write` and the write are one step.
 
         Raises:
-            NotLeaderError: This broker does not lead in that epoch.
+            NotLeaderError: This broker does not lead in that epoch, or the partition is sealed.
             NotEnoughReplicasError: With `require_min_isr`.
             AquiferError: See `PartitionLog.append`.
         """
@@ -185,6 +190,11 @@ class Replica(Partition):
         def admit() -> None:
             if not self.leads_in(leader_epoch):
                 raise NotLeaderError(f"this broker no longer leads {self.topic_id_partition}")
+            if self.is_sealed and (
+                origin is AppendOrigin.CLIENT
+                or self.log.last_stable_offset == self.log.log_end_offset
+            ):
+                raise NotLeaderError(f"{self.topic_id_partition} is becoming coordinated; retry")
             if require_min_isr and self.is_under_min_isr:
                 raise NotEnoughReplicasError(
                     f"{self.topic_id_partition} has {len(self.info.isr)} in-sync replicas,"

@@ -262,6 +262,11 @@ class TieringComponents:
         )
         return server
 
+    def announce_rolled(self, topic_id_partition: TopicIdPartition) -> None:
+        """Has the manager look for segments to copy now."""
+        if self._announcer is not None:
+            self._announcer.rolled(topic_id_partition)
+
     def _listen(self, announcer: Announcer) -> None:
         """Subscribes to the hosted partitions. After closing, the callbacks only set flags."""
         leaders: dict[TopicIdPartition, bool] = {}

@@ -15,6 +15,7 @@ from aquifer_core.cluster_metadata.transactions import (
     Transaction,
     TransactionLog,
 )
+from aquifer_core.config.conversion import conversion_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
@@ -114,17 +115,25 @@ class TransactionCoordinator:
         *,
         offsets: bool = False,
     ) -> Transaction:
-        """Adds partitions, or group offsets, to the producer's transaction."""
-        return await self._apply(
-            key,
-            lambda current, _: transitions.add(
-                transitions.owned_by(current, producer),
+        """Adds partitions, or group offsets, to the producer's transaction.
+
+        A topic whose conversion awaits the end of its transactions takes no new ones. A transaction that any conversion awaits
+        is never held up, so conversions cannot block each other.
+        """
+
+        def transition(current: Transaction | None, _: int) -> Transaction:
+            current = transitions.owned_by(current, producer)
+            if self._is_any_draining(partitions) and not self._is_any_draining(current.partitions):
+                raise TransactionError(ErrorCode.concurrent_transactions)
+            return transitions.add(
+                current,
                 partitions,
                 offsets=offsets,
                 cluster_version=self._view.version,
                 now_ms=self._clock.now_ms(),
-            ),
-        )
+            )
+
+        return await self._apply(key, transition)
 
     async def verify(
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
@@ -334,6 +343,11 @@ class TransactionCoordinator:
 
     async def _spare_id(self, current: Transaction | None) -> int:
         return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
+
+    def _is_any_draining(self, partitions: Collection[TopicIdPartition]) -> bool:
+        topics = map(self._view.topic_by_id, {each.topic_id for each in partitions})
+        conversions = (conversion_of(each.configs) for each in topics if each)
+        return any(each and each.refuses_transactions for each in conversions)
 
     def _latest(self, stored: Transaction) -> Transaction:
         cached = self._cache.get(stored.transactional_id)

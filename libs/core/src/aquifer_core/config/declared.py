@@ -9,12 +9,14 @@ from collections.abc import Container, Mapping
 from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     DISKLESS_USED,
     REMOTE_STORAGE_ENABLE,
     implied_configs,
+    is_coordinated,
     may_have_placeholders,
 )
 
@@ -24,6 +26,7 @@ __all__ = [
     "declared_configs",
     "implied_of",
     "operator_configs",
+    "requested_configs",
     "with_implied_mode",
 ]
 
@@ -35,7 +38,9 @@ _MARKERS: Final = {
 _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
 
-INTERNAL_KEYS: Final = frozenset({DISKLESS_USED, *_MARKERS.values(), *_IMPLIED_MARKERS.values()})
+INTERNAL_KEYS: Final = frozenset(
+    {CONVERSION, DISKLESS_USED, *_MARKERS.values(), *_IMPLIED_MARKERS.values()}
+)
 """Keys with which the cluster keeps its own records among a topic's configs."""
 
 
@@ -44,14 +49,14 @@ def configs_to_store(
     before: Mapping[str, str] | None = None,
     given: Container[str] = (),
 ) -> dict[str, str]:
-    """A topic's configs with the implied ones and the markers.
+    """A topic's configs with the implied ones and the markers. A change to the mode `coordinator` is stored as a conversion.
 
     Args:
         configs: Those of a new topic, or `before` with the changes applied.
         before: What was stored before the change; None for a new topic.
         given: The keys that the change names.
     """
-    configs = dict(configs)
+    configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
         if marker in (before or {}) and key in configs and key in given:
             configs.pop(marker, None)
@@ -77,11 +82,17 @@ def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
     return {**configs, **implied}
 
 
+def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
+    """The configs that a topic will have once its conversion, if any, is complete."""
+    configs = {key: value for key, value in stored.items() if key != CONVERSION}
+    return configs | {DISKLESS_MODE: "coordinator"} if conversion_of(stored) else configs
+
+
 def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
-    """The stored configs of a topic that a user has set."""
+    """The configs of a topic that a user has set."""
     return {
         key: value
-        for key, value in stored.items()
+        for key, value in requested_configs(stored).items()
         if key not in INTERNAL_KEYS
         and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in stored)
         and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
@@ -98,6 +109,21 @@ def implied_of(stored: Mapping[str, str]) -> dict[str, str]:
     """The stored configs that follow from a topic being diskless, now or earlier."""
     hidden = stored.keys() - operator_configs(stored).keys() - (INTERNAL_KEYS - {DISKLESS_USED})
     return {key: stored[key] for key in sorted(hidden)}
+
+
+def _with_mode_deferred(
+    configs: Mapping[str, str], before: Mapping[str, str] | None, given: Container[str]
+) -> dict[str, str]:
+    """Begins, continues or cancels a conversion. A request that replaces all configs deletes `CONVERSION`."""
+    stored = {key: value for key, value in configs.items() if key != CONVERSION}
+    if before is None or is_coordinated(before):
+        return stored
+    current = conversion_of(before)
+    is_untouched = DISKLESS_MODE not in given and CONVERSION not in given
+    if is_coordinated(configs) or (current and is_untouched):
+        stored.pop(DISKLESS_MODE, None)
+        stored[CONVERSION] = str(current or Conversion())
+    return stored
 
 
 def _may_be_added(key: str, stored: Mapping[str, str]) -> bool:

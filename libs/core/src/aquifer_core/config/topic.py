@@ -8,6 +8,7 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.definitions import (
     INT_MAX,
     LONG_MAX,
@@ -121,7 +122,7 @@ _TABLE: Final = (
         DISKLESS_MODE,
         _S,
         "leader",
-        "What orders the batches of a diskless topic: the partition's `leader`, or the batch `coordinator`. Fixed at creation.",
+        "What orders the batches of a diskless topic: the partition's `leader`, or the batch `coordinator`. Setting `coordinator` on an existing topic converts it permanently.",
         validator=one_of("leader", "coordinator"),
     ),
     define(
@@ -439,6 +440,8 @@ def check_topic_configs(
     _check_mode(configs, before)
     if is_compacted_remotely(configs):
         values["cleanup.policy"] = ()
+    if conversion_of(configs):
+        _check_convertible(values)
     if may_have_placeholders(configs):
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
@@ -455,15 +458,30 @@ def check_topic_configs(
 
 
 def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) -> None:
-    if before is not None and is_coordinated(before) != is_coordinated(configs):
+    if is_coordinated(before or {}) and not is_coordinated(configs):
         remedy = "to use the other mode, copy the records to a new topic"
         if DISKLESS_MODE not in configs:
             remedy = f"keep {DISKLESS_MODE}=coordinator among the topic's configs"
         mode = configs.get(DISKLESS_MODE, "leader")
-        raise refusal(DISKLESS_MODE, mode, f"the mode is fixed when a topic is created; {remedy}")
-    if is_coordinated(configs) and not is_true(configs, DISKLESS_ENABLE):
+        raise refusal(
+            DISKLESS_MODE, mode, f"a coordinated topic cannot be converted back; {remedy}"
+        )
+    if (is_coordinated(configs) or conversion_of(configs)) and not is_true(
+        configs, DISKLESS_ENABLE
+    ):
         remedy = f"a topic with {DISKLESS_MODE}=coordinator is always diskless; set {DISKLESS_ENABLE}=true"
         raise refusal(DISKLESS_ENABLE, "false", remedy)
+
+
+def _check_convertible(values: Mapping[str, Any]) -> None:
+    if "compact" in (policy := values.get("cleanup.policy", ())):
+        raise refusal(
+            "cleanup.policy",
+            ",".join(sorted(policy)),
+            "a compacted topic cannot be converted, because its replicas are compacted differently, and"
+            " a change of leader during the upload could bring deleted keys back; leave it on brokers with"
+            " disks, or copy its records to a new coordinated topic",
+        )
 
 
 def _check_diskless(values: Mapping[str, Any]) -> None:

@@ -61,6 +61,7 @@ class FindingCode(StrEnum):
     WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual. `aquifer wal` says why."
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", "The store refuses to delete some WAL files or mirror objects. Remove what locks them."
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish. Start its broker, or plan again."
+    CONVERSION_STUCK = "conversion_stuck", "warning", "The conversion of a topic to a coordinated one makes no progress. Ask `aquifer why TOPIC`."
     PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads. The finding names the settings."
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics. Delete it."
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. Run `aquifer kafka check`. A warning if it never has."

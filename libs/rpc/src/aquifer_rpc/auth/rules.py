@@ -268,6 +268,10 @@ _SERVICES: Final = {
         "PauseTasks": Rule(_OPERATOR, audited=True),
         "ResumeTasks": Rule(_OPERATOR, audited=True),
     },
+    "aquifer.metadata.v1.ConversionService": {
+        "ReportConversions": Rule(_BROKER),
+        "ListConversions": Rule(_ANY),
+    },
     "aquifer.metadata.v1.AuditService": {
         "ListStoredOffsets": Rule(_ANY),
         "AcceptGaps": Rule(_OPERATOR, audited=True),

@@ -87,6 +87,11 @@ def rehomed(
     return {key: list(map(moved, partitions, homes[key])) for key, partitions in topics.items()}
 
 
+def converted(partition: PartitionInfo) -> PartitionInfo:
+    """A replicated partition that has become coordinated. Its leader is the first home, in a new epoch."""
+    return _at(partition, partition.leader, (), is_new_process=True)
+
+
 def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) -> PartitionInfo:
     """After a broker has reported its copy. Only a failed log directory matters; `rehomed` must follow."""
     is_current = (broker_id, report.leader_epoch) == (partition.leader, partition.leader_epoch)

@@ -40,7 +40,7 @@ def with_default_mode(
 ) -> Mapping[str, str]:
     """The configs of a new topic, which is coordinated by default if all registered brokers are stateless.
 
-    A stopped broker counts: the mode is permanent, and must not depend on a passing outage.
+    A stopped broker counts: a coordinated topic stays one, and must not depend on a passing outage.
 
     Raises:
         InvalidConfigurationError: The configs need a broker with a disk, and there is none.

@@ -169,6 +169,15 @@ async def test_a_sync_never_switches_tiering_or_diskless_writes_off(tool):
     assert not off.error_code
 
 
+async def test_a_sync_never_converts_a_topic(tool):
+    await tool.create("source", DISKLESS | {"diskless.mode": "coordinator"})
+    await tool.create("target", DISKLESS)
+    answer = await tool.alter("target", sync_changes(await tool.entries("source")))
+    assert answer.error_code is ErrorCode.invalid_config
+    assert "diskless.mode" in answer.error_message
+    assert await tool.own("target") == DISKLESS
+
+
 async def test_syncs_that_keep_the_storage_configs_are_applied(tool):
     synced = {"segment.ms": "60000", "max.decompressed.message.bytes": "131072"}
     tiered = TIERED | {"local.retention.ms": "1000"}

@@ -135,8 +135,11 @@ class _Rebuild:
                 accepted=[gap_from_pb(gap).offsets for gap in each.accepted_gaps],
             )
         self._known = frozenset(self._logs)
-        self._ignored = {*ids, *map(KafkaUuid.parse, restore.result.excluded_topic_ids)}
-        self._ignored -= set(map(_topic_of, self._known))
+        # One that is not coordinated in the manifest and appears in the journal has been converted since.
+        self._restored = frozenset(ids)
+        self._ignored = (
+            set(map(KafkaUuid.parse, restore.result.excluded_topic_ids)) - self._restored
+        )
 
     async def read(self, segments: Sequence[Segment], list_segments: ListSegments) -> None:
         """The mirror comes first: a running cluster stores a file before it mirrors the file's batches."""
@@ -249,7 +252,7 @@ class _Rebuild:
                     for each in await self._wal.partitions(file):
                         self._names.setdefault(each.topic_id, each.topic)
                     break
-        restored = set(map(_topic_of, self._known))
+        restored = self._restored
         named = [key for key in new if _topic_of(key) in self._names]
         named = [key for key in named if _topic_of(key) not in restored]
         # An earlier attempt may have restored a successor.

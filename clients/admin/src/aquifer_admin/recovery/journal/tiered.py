@@ -1,6 +1,6 @@
 """Finds where a partition's tiered segments end and its journal takes over."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
@@ -55,7 +55,7 @@ def find_tiered_part(
         has_journal: Whether the journal can serve all these offsets.
     """
     part = TieredPart(start_offset)
-    ordered = sorted(segments, key=lambda each: each.start_offset)
+    ordered = sorted(_without_abandoned(list(segments)), key=lambda each: each.start_offset)
     end_offset = max((each.end_offset + 1 for each in ordered), default=0)
     for each in ordered:
         if each.start_offset > (reached := part.released_offset):
@@ -67,6 +67,16 @@ def find_tiered_part(
         if each.end_offset >= part.end_offset:
             part.last = each
     return part
+
+
+def _without_abandoned(segments: Sequence[Segment]) -> list[Segment]:
+    """Before a conversion, a leader may have copied records that a later one gave up. Those must not displace the journal's."""
+    epoch, end_offset = max(map(_reach, segments), default=(0, 0))
+    return [each for each in segments if _reach(each)[0] == epoch or each.end_offset < end_offset]
+
+
+def _reach(segment: Segment) -> tuple[int, int]:
+    return max(segment.segment_leader_epochs, default=-1), segment.end_offset
 
 
 async def read_producers(storage: Storage, segment: Segment) -> ProducerState:

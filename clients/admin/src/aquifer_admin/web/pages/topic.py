@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from aiohttp import web
+from aquifer_core.config.conversion import conversion_of
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 
@@ -74,7 +75,9 @@ async def _partitions(
     number, offset = selected.partition, _number(request, "offset")
     if segment_id := request.query.get("segment"):
         KafkaUuid.parse(segment_id)
-    positions, why, segments, history = await asyncio.gather(
+    known = topic.known
+    conversion, positions, why, segments, history = await asyncio.gather(
+        queries.conversion(known) if known and conversion_of(known.configs) else _not_asked(),
         queries.positions(topic) if topic.has_settings else _not_asked(),
         queries.why(topic, number, offset) if topic.layout and _is_tiered(topic) else _not_asked(),
         queries.segments(topic, number),
@@ -90,6 +93,7 @@ async def _partitions(
         "bars": [bar_of(each, by_partition[each.partition]) for each in page.rows],
         "selected": bar_of(selected, by_partition[number]),
         "replicas": next((each for each in replicas if each.partition == number), None),
+        "conversion": conversion,
         "positions": positions,
         "why": why,
         "segments": segments,

@@ -1,12 +1,13 @@
-"""Keeps a tool that copies another cluster's topic configs from switching storage features off."""
+"""Keeps a tool that copies another cluster's topic configs from changing how a topic is stored."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange
+from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, REMOTE_STORAGE_ENABLE, is_true
 
 SYNC_REMEDY: Final = (
     "For MirrorMaker 2, add this config to config.properties.exclude and keep"
@@ -24,11 +25,18 @@ def is_sync(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> bool:
 
 
 def check_sync(before: Mapping[str, str], after: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` if a sync would end tiering, diskless writes or a recovery's pause.
+    """Raises `InvalidConfigurationError` if a sync would end tiering, diskless writes or a recovery's pause, or begin or cancel a conversion.
 
     A source that once left tiering carries `remote.log.delete.on.disable=true`, with which the
     target's remote data would be deleted.
     """
+    if conversion_of(before) != conversion_of(after):
+        raise refusal(
+            DISKLESS_MODE,
+            "coordinator" if conversion_of(after) else "leader",
+            f"a request that names {_UNSET_KEYS} or more configs which the topic does not"
+            " have cannot change it; if that is intended, send the change on its own",
+        )
     for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE, EXPIRATION_PAUSED):
         if is_true(before, key) and not is_true(after, key):
             raise refusal(

@@ -150,7 +150,7 @@ class DeleteRecordsHandler:
             # The log start is stored elsewhere. If a power failure left the log ending below it,
             # new records would count as deleted.
             await log.flush()
-        if not hosted.leads_in(epoch):
+        if hosted.is_sealed or not hosted.leads_in(epoch):
             return ErrorCode.not_leader_or_follower
         if await log.increase_log_start_offset(offset, reason="DeleteRecords"):
             remote = self._services.remote

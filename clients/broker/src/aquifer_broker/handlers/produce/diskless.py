@@ -70,6 +70,8 @@ class DisklessWrites:
         batch = await self._admission.validate(records, config)
         partition = shared_partition(topic.topic_id.raw, topic.name, index)
         check_append_size((sent := SentBatch.of(partition, batch)).size_bytes, config)
+        if config.is_coordinated:
+            await self.drain(partition, batch)
         self.batches.append(sent)
         request = self._request = self._request or self._begin(body, version)
         if batch.is_transactional and config.is_coordinated:
@@ -77,7 +79,7 @@ class DisklessWrites:
         return partial(_response, await writer.add(partition, batch, request))
 
     async def drain(self, partition: TopicIdPartition, batch: RecordBatch) -> None:
-        """Keeps a classic batch behind the producer's diskless ones after the topic was switched.
+        """Keeps a batch behind the producer's leader-based ones after the topic was switched or converted.
 
         Raises:
             NotLeaderError: One of those failed.

@@ -242,6 +242,11 @@ topic = Table(
     Column("name", Text, nullable=False, unique=True),
     Column("collision_name", Text, nullable=False, unique=True),
     Column("configs", JSONB, nullable=False),
+    Index(
+        "topic_converting",
+        "topic_id",
+        postgresql_where=text("configs ? 'aquifer.diskless.conversion'"),
+    ),
 )
 
 topic_partition = Table(
@@ -264,6 +269,23 @@ topic_partition = Table(
     Column("resumed_at", JSONB, nullable=False, server_default="[]"),
     Index("topic_partition_by_leader", "leader"),
     Index("topic_partition_by_replica", "replicas", postgresql_using="gin"),
+)
+
+conversion_report = Table(
+    "conversion_report",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("conversion", Text, nullable=False),
+    Column("leader_epoch", Integer, nullable=False),
+    Column("waits_for", Text, nullable=False),
+    Column("tiered_offset", BigInteger, nullable=False),
+    Column("target_offset", BigInteger, nullable=False),
+    Column("changed_ms", BigInteger, nullable=False),
+    # Set once a sealed log is tiered. It ends at `target_offset`.
+    Column("log_start_offset", BigInteger),
+    Column("released_epoch", Integer),
+    Column("producers", LargeBinary),
 )
 
 broker_config = Table(

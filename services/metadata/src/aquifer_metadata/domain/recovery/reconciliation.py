@@ -8,6 +8,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED, LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config.conversion import CONVERSION
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
@@ -77,8 +78,8 @@ class TopicEvidence:
 
     @property
     def is_coordinated(self) -> bool:
-        """Whether its records are in the journal, so that the brokers' logs are mere copies."""
-        return is_coordinated(self.restored.configs) if self.restored else bool(self.journal)
+        """Whether its records are in the journal, so that the brokers' logs do not count. It may have been converted since the manifest."""
+        return bool(self.journal) or bool(self.restored and is_coordinated(self.restored.configs))
 
     @property
     def logs(self) -> list[LocalLog]:
@@ -235,6 +236,7 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
     if topic.remote and configs.get("remote.log.delete.on.disable", "").lower() != "true":
         configs[_TIERED] = "true"
     if topic.is_coordinated:
+        configs.pop(CONVERSION, None)
         configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}
     elif any(each.diskless for each in topic.logs):
         configs[_TIERED] = "true"

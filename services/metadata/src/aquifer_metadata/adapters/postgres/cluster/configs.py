@@ -19,6 +19,7 @@ from aquifer_metadata.adapters.postgres.cluster import tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
+from aquifer_metadata.adapters.postgres.cluster.conversion_start import admit_conversion
 from aquifer_metadata.adapters.postgres.cluster.defaults import compare_defaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
@@ -75,6 +76,7 @@ class SqlConfigStore:
             else:
                 configs = apply_changes(before, defaults.made_explicit(changes, before))
                 configs = configs_to_store(configs, before, {change.key for change in changes})
+                await admit_conversion(connection, resource.name, before=before, after=configs)
                 check_protected_configs(before, configs)
                 defaults.check(configs, before)
                 await check_may_compact(connection, configs, before)

@@ -125,9 +125,12 @@ class SqlPartitionStore:
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
+            # A leader that has not heard of its topic's conversion would adopt the home's state, and lead again.
+            found = await _by_id(changes.connection, requests)
+            replicated = [None if each and each.coordinated else each for each in found]
             return await _apply_each(
                 changes,
-                zip(requests, await _by_id(changes.connection, requests), strict=True),
+                zip(requests, replicated, strict=True),
                 lambda request, stored: leadership.with_isr(stored.state, request, live),
             )
 

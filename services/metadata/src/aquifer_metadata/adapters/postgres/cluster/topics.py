@@ -32,6 +32,7 @@ from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
+from aquifer_metadata.adapters.postgres.cluster.conversion_start import admit_conversion
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
@@ -292,6 +293,7 @@ async def _configure_recovered(creation: _Creation, found: TopicInfo, new: NewTo
     """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
     changes = creation.changes
     configs = configs_to_store({**found.configs, **new.configs}, found.configs, new.configs)
+    await admit_conversion(changes.connection, found.name, before=found.configs, after=configs)
     creation.defaults.check(configs, found.configs)
     check_protected_configs(found.configs, configs)
     await creation.space.take(configs, found.configs)

@@ -32,6 +32,12 @@ ON CONFLICT DO NOTHING
 """)
 
 
+async def start_shard(connection: AsyncConnection) -> None:
+    """Gives the coordinators a shard to claim, unless they have one."""
+    shard = insert(journal_shard).values(shard=ONLY_SHARD, head_hash=Head().hash)
+    await connection.execute(shard.on_conflict_do_nothing())
+
+
 async def start_logs(
     connection: AsyncConnection, partitions: Sequence[tuple[uuid.UUID, int]]
 ) -> None:
@@ -41,7 +47,6 @@ async def start_logs(
     """
     if not partitions:
         return
-    shard = insert(journal_shard).values(shard=ONLY_SHARD, head_hash=Head().hash)
-    await connection.execute(shard.on_conflict_do_nothing())
+    await start_shard(connection)
     topic_ids, numbers = map(list, zip(*partitions, strict=True))
     await connection.execute(_START, {"topic_ids": topic_ids, "partitions": numbers})

@@ -79,6 +79,11 @@ WHERE r.topic_id = p.topic_id AND r.partition = p.partition
   AND r.delete_state > {int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)}
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id) AND NOT {DELETION_SUSPENDED}
 """)
+# A topic becomes coordinated only when all its records are tiered, and no leader is left to report that.
+_RELEASE_CONVERTED: Final = text(f"""
+DELETE FROM wal_pin p USING coordinated_log l JOIN topic t USING (topic_id)
+WHERE l.topic_id = p.topic_id AND l.partition = p.partition AND NOT {TOPIC_PAUSED} AND NOT {DELETION_SUSPENDED}
+""")
 _MAY_EXIST: Final = text(
     f"SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) OR {DELETION_SUSPENDED}"
 )
@@ -177,6 +182,10 @@ class SqlWalCatalog:
     async def release_deleted_topics(self) -> None:
         """Releases the pins of topics whose deletion is recorded and can no longer be undone."""
         await self._write(_RELEASE_DELETED)
+
+    async def release_converted_topics(self) -> None:
+        """Releases the pins that topics had before they became coordinated."""
+        await self._write(_RELEASE_CONVERTED)
 
     async def _read(self, query: TextClause, **values: object) -> Sequence[Row[Any]]:
         async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:

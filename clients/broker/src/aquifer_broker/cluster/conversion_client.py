@@ -1,0 +1,62 @@
+"""gRPC client of `ConversionService`."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from aquifer.metadata.v1 import conversion_service_pb2 as pb
+from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceStub
+from aquifer_core.config.conversion import Conversion, Wait
+from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.store import StoredLog
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_upload
+from aquifer_rpc.journal_convert import logs_to_pb
+
+_DEADLINE_S: Final = 10.0
+_REPORTS_A_CALL: Final = 500
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """A `ConversionReport`, with the log of a sealed partition that is done."""
+
+    key: LogKey
+    conversion: Conversion
+    leader_epoch: int
+    waits_for: Wait
+    tiered_offset: int
+    target_offset: int
+    log: StoredLog | None = field(default=None, compare=False)
+
+
+class ConversionClient:
+    """Reports for one broker."""
+
+    def __init__(self, channel: Channel, broker_id: int) -> None:
+        self._stub = ConversionServiceStub(channel)
+        self._broker_id = broker_id
+
+    async def report(self, reports: Sequence[Progress]) -> None:
+        """Idempotent."""
+        for start in range(0, len(reports), _REPORTS_A_CALL):
+            parts = self._parts(reports[start : start + _REPORTS_A_CALL])
+            await call_upload(self._stub.ReportConversions, parts, deadline_s=_DEADLINE_S)
+
+    async def _parts(
+        self, reports: Sequence[Progress]
+    ) -> AsyncIterator[pb.ReportConversionsRequest]:
+        yield pb.ReportConversionsRequest(broker_id=self._broker_id, reports=map(_to_pb, reports))
+        for piece in logs_to_pb(each.log for each in reports if each.log):
+            yield pb.ReportConversionsRequest(broker_id=self._broker_id, log=piece)
+
+
+def _to_pb(progress: Progress) -> pb.ConversionReport:
+    return pb.ConversionReport(
+        key=progress.key,
+        conversion=str(progress.conversion),
+        leader_epoch=progress.leader_epoch,
+        waits_for=progress.waits_for,
+        tiered_offset=progress.tiered_offset,
+        target_offset=progress.target_offset,
+    )

@@ -1,0 +1,80 @@
+"""The state of a topic that is being converted to a coordinated one.
+
+It is kept among the topic's configs, so brokers see it in step with the leaders, and the cluster manifest has it. Until the end the
+stored configs describe a leader-based topic, which is what a release without conversion takes it for.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+CONVERSION: Final = "aquifer.diskless.conversion"
+
+
+class Phase(StrEnum):
+    """The steps of an attempt, in order."""
+
+    WAITING = "waiting"
+    """Nothing is restricted, and leaders have nothing to do."""
+    TIERING = "tiering"
+    """Leaders roll, and tier what they had when the phase began."""
+    DRAINING = "draining"
+    """No further transaction may write to the topic."""
+    SEALED = "sealed"
+    """Leaders take no records, and tier the rest."""
+
+
+class Wait(StrEnum):
+    """What a leader waits for."""
+
+    NOTHING = ""
+    REPLICAS = "replicas"
+    TRANSACTIONS = "transactions"
+    TIERING = "tiering"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conversion:
+    """One phase of one attempt. No two phases of a topic are equal.
+
+    Attributes:
+        failures: Attempts that were given up.
+        failed_in: The phase in which the last of them was.
+        since_ms: When the phase began, by the database's clock; 0 before the first attempt.
+    """
+
+    phase: Phase = Phase.WAITING
+    failures: int = 0
+    failed_in: Phase = Phase.WAITING
+    since_ms: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.phase},{self.failures},{self.failed_in},{self.since_ms}"
+
+    @property
+    def refuses_transactions(self) -> bool:
+        """Whether new transactions have to wait."""
+        return self.phase in (Phase.DRAINING, Phase.SEALED)
+
+
+def conversion_of(stored: Mapping[str, str]) -> Conversion | None:
+    """None unless the topic is being converted. Earlier releases let users store any text under the key."""
+    if (text := stored.get(CONVERSION)) is None:
+        return None
+    try:
+        phase, failures, failed_in, since_ms = text.split(",")
+        return Conversion(
+            phase=Phase(phase),
+            failures=int(failures),
+            failed_in=Phase(failed_in),
+            since_ms=int(since_ms),
+        )
+    except ValueError:
+        return None
+
+
+def is_sealed(stored: Mapping[str, str]) -> bool:
+    """Whether the topic's logs must stay as they are."""
+    conversion = conversion_of(stored)
+    return conversion is not None and conversion.phase is Phase.SEALED

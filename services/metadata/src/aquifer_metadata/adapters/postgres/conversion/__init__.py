@@ -1,0 +1,1 @@
+"""Stores the conversions of topics to coordinated ones."""

@@ -1,0 +1,106 @@
+"""Moves conversions from phase to phase, and makes their topics coordinated."""
+
+import asyncio
+from functools import partial
+from typing import Final
+
+import structlog
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config.conversion import CONVERSION, Conversion
+from aquifer_core.config.declared import requested_configs
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.logs import ONLY_SHARD
+from aquifer_rpc.process.supervised import SupervisedLoop
+from sqlalchemy import delete, exists, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.partitions import move_homes
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid, update_partitions
+from aquifer_metadata.adapters.postgres.conversion.store import IS_CONVERTING, load_situations
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
+from aquifer_metadata.adapters.postgres.tables import conversion_report, topic
+from aquifer_metadata.domain import homes
+from aquifer_metadata.domain.conversion.phases import next_phase
+
+logger = structlog.get_logger(__name__)
+
+_HURRIED_S: Final = 0.05
+_IS_OBSOLETE: Final = conversion_report.c.topic_id.not_in(
+    select(topic.c.topic_id).where(IS_CONVERTING)
+)
+_HAS_WORK: Final = select(
+    exists(select(topic.c.topic_id).where(IS_CONVERTING)), exists().where(_IS_OBSOLETE)
+)
+# The logs get the former leader's epoch, so the first home writes their bounds to the journal and its mirror.
+_SEED: Final = text(f"""
+INSERT INTO coordinated_log (
+  topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
+SELECT topic_id, partition, {ONLY_SHARD}, leader_epoch, log_start_offset, target_offset, released_epoch, target_offset, producers
+FROM conversion_report JOIN topic_partition USING (topic_id, partition, leader_epoch) WHERE topic_id = :topic_id
+""")
+_HOLD_REPORTS: Final = text(
+    "SELECT FROM conversion_report WHERE topic_id = :topic_id ORDER BY partition FOR SHARE"
+)
+
+
+class ConversionDriver:
+    """Keeps no state, so any number of replicas may run one. The owner enters `loop`, and wakes it after a report."""
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+        self.loop = SupervisedLoop("conversions", self._run, interval_s=1.0, backoff_max_s=1.0)
+
+    async def _run(self) -> None:
+        found = await self._database.read(lambda connection: connection.execute(_HAS_WORK))
+        is_converting, has_obsolete = found.one()
+        if has_obsolete:
+            forget = delete(conversion_report).where(_IS_OBSOLETE)
+            await self._database.write(lambda connection: connection.execute(forget))
+        is_hurried = False
+        for each in await self._database.snapshot(load_situations) if is_converting else ():
+            state = next_phase(each)
+            if state != each.conversion:
+                state = await self._database.write(partial(_advance, each.topic.topic_id))
+                self._signal.changed(CLUSTER)
+                logger.info(
+                    "conversion_advanced", topic=each.topic.name, state=str(state or "ended")
+                )
+            is_hurried |= state is not None and state.refuses_transactions
+        if is_hurried:
+            await asyncio.sleep(_HURRIED_S)
+            self.loop.wake()
+
+
+async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversion | None:
+    """Decides again under the cluster's lock. Returns the new state; None if there is no conversion any more."""
+    changes, key = await change_log.begin(connection), to_uuid(topic_id)
+    await connection.execute(_HOLD_REPORTS, {"topic_id": key})
+    if not (situations := await load_situations(connection, topic_id)):
+        return None
+    [now] = situations
+    if (state := next_phase(now)) == now.conversion:
+        return state
+    stored = now.topic.configs
+    configs = requested_configs(stored) if state is None else {**stored, CONVERSION: str(state)}
+    await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
+    changes.topic_ids.add(key)
+    # Early, so that a coordinator owns it before producers wait.
+    await start_shard(connection)
+    if state is None:
+        await _hand_over(changes, now.topic)
+    await changes.finish()
+    return state
+
+
+async def _hand_over(changes: ClusterTransaction, sealed: TopicInfo) -> None:
+    connection, key = changes.connection, to_uuid(sealed.topic_id)
+    await connection.execute(_SEED, {"topic_id": key})
+    await update_partitions(
+        connection, [((key, each.partition), homes.converted(each)) for each in sealed.partitions]
+    )
+    await move_homes(changes)

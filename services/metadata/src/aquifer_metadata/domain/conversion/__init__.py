@@ -1,0 +1,1 @@
+"""Converts classic and leader-based topics to coordinated ones."""

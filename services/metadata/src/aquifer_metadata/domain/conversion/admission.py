@@ -1,0 +1,31 @@
+"""Which topics can be converted, and with which brokers. `check_topic_configs` has the rules on configs."""
+
+from collections.abc import Iterable
+
+from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
+from aquifer_core.cluster_metadata.topology import CONVERSION_FEATURE, BrokerInfo, TopicInfo
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import DISKLESS_MODE
+
+
+def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
+    """Raises `InvalidConfigurationError` for an internal topic, or if a broker could not take part."""
+    if topic.name in INTERNAL_TOPICS or STATE_CONFIG in topic.configs:
+        remedy = f"{topic.name} is an internal topic, which cannot be converted; leave it as it is"
+        raise refusal(DISKLESS_MODE, "coordinator", remedy)
+    if problem := broker_problem(topic, brokers):
+        raise refusal(DISKLESS_MODE, "coordinator", problem)
+
+
+def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
+    """Cause and remedy if a broker would ignore the seal, otherwise empty. A replica without a lease may only be paused."""
+    replicas = {broker_id for each in topic.partitions for broker_id in each.replicas}
+    lacking = [
+        each.broker_id
+        for each in brokers
+        if (each.alive or each.broker_id in replicas) and CONVERSION_FEATURE not in each.features
+    ]
+    if not lacking:
+        return ""
+    return f"brokers {lacking} cannot convert topics; upgrade them and set remote.log.storage.enable=true"

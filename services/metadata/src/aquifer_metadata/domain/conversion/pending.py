@@ -1,0 +1,109 @@
+"""Says what a conversion waits for, and whether it is stuck."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
+from aquifer_core.config.conversion import Phase, Wait
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.amounts import as_duration
+from aquifer_core.text.escaping import shell_arguments
+
+from aquifer_metadata.domain.conversion.admission import broker_problem
+from aquifer_metadata.domain.conversion.phases import rest_ms
+from aquifer_metadata.domain.conversion.ports import Situation
+
+_STUCK_MS: Final = 300_000
+# The last three of these had the longest time limit.
+_STUCK_FAILURES: Final = 6
+
+_FAILURES: Final = {
+    Phase.TIERING: "tiering did not catch up with the producers in time",
+    Phase.DRAINING: "transactions stayed open for too long",
+    Phase.SEALED: "the last records were not tiered in time",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pending:
+    """Something to wait for, in one partition or (None) in all.
+
+    Attributes:
+        for_ms: Time without progress.
+        is_stuck: It is unlikely to end without an operator.
+    """
+
+    partition: int | None = None
+    reason: str
+    text: str
+    for_ms: int
+    is_stuck: bool = False
+
+
+def pending(now: Situation) -> list[Pending]:
+    """What concerns the whole topic, then the partitions."""
+    steps = list(_of_topic(now))
+    if now.conversion.phase in (Phase.TIERING, Phase.SEALED):
+        steps += filter(None, (_of_partition(now, each) for each in now.topic.partitions))
+    return steps
+
+
+def finding(now: Situation) -> Finding | None:
+    """None while it makes progress."""
+    name, stuck = now.topic.name, [each for each in pending(now) if each.is_stuck]
+    if not stuck:
+        return None
+    where = "" if stuck[0].partition is None else f" in partition {stuck[0].partition}"
+    return FindingCode.CONVERSION_STUCK.found(
+        name,
+        f"the conversion of {name} is stuck{where}: {stuck[0].text}",
+        f"see `aquifer why {shell_arguments(name)}`, or cancel it with"
+        f" `aquifer topics alter {shell_arguments(name, options='--unset diskless.mode')}`",
+        [(name, each.partition) for each in stuck if each.partition is not None],
+    )
+
+
+def _of_topic(now: Situation) -> Iterator[Pending]:
+    conversion = now.conversion
+    for_ms = now.elapsed_ms if conversion.since_ms else 0
+    if now.is_recovering:
+        yield Pending(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
+    if problem := broker_problem(now.topic, now.brokers):
+        yield Pending(reason="brokers", text=problem, for_ms=for_ms, is_stuck=True)
+    if not now.has_coordinator:
+        text = "no batch coordinator serves the journal; start one"
+        yield Pending(reason="coordinator", text=text, for_ms=for_ms, is_stuck=True)
+    if now.transactions:
+        text = f"open transactions must end first: {now.transactions}; new ones wait"
+        yield Pending(reason=Wait.TRANSACTIONS, text=text, for_ms=for_ms)
+    if cause := _FAILURES.get(conversion.failed_in):
+        text = f"attempt {conversion.failures} was given up, because {cause}"
+        if conversion.phase is Phase.WAITING:
+            text += f"; the next begins in {as_duration(max(0, rest_ms(conversion) - for_ms))}"
+        is_stuck = conversion.failures >= _STUCK_FAILURES
+        yield Pending(reason="retry", text=text, for_ms=for_ms, is_stuck=is_stuck)
+
+
+def _of_partition(now: Situation, partition: PartitionInfo) -> Pending | None:
+    if (report := now.report_of(partition)) is None:
+        reason, for_ms = "leader", now.elapsed_ms
+        text = f"its leader, broker {partition.leader}, has not reported yet"
+        if partition.leader == NO_LEADER:
+            text = "it has no leader"
+    elif report.waits_for:
+        reason, for_ms = report.waits_for, max(0, now.now_ms - report.changed_ms)
+        text = f"offsets {report.tiered_offset}-{report.target_offset - 1} are not tiered yet"
+        if report.waits_for is Wait.REPLICAS:
+            text += ", and too few in-sync replicas have them"
+        elif report.waits_for is Wait.TRANSACTIONS:
+            text += ", and a transaction among them is open"
+    else:
+        return None
+    return Pending(
+        partition=partition.partition,
+        reason=reason,
+        text=text,
+        for_ms=for_ms,
+        is_stuck=for_ms >= _STUCK_MS,
+    )

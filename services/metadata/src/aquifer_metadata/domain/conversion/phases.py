@@ -1,0 +1,68 @@
+"""When a conversion moves on. docs/internals/conversion.md explains the phases.
+
+The two phases that hold producers up have a time limit. An attempt that exceeds it is given up, and the next gets twice as long.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.config.conversion import Conversion, Phase
+
+from aquifer_metadata.domain.conversion.admission import broker_problem
+from aquifer_metadata.domain.conversion.ports import Situation
+
+_FIRST_LIMIT_MS: Final = 5_000
+# Below the minute after which Java's transactional calls time out.
+_MAX_LIMIT_MS: Final = 30_000
+_MAX_REST_MS: Final = 600_000
+# Transaction coordinators hear of the phase meanwhile. One that is later costs an attempt.
+_MIN_DRAIN_MS: Final = 200
+
+
+def limit_ms(conversion: Conversion) -> int:
+    """How long a phase of the present attempt may take."""
+    return _doubled(conversion, _MAX_LIMIT_MS)
+
+
+def rest_ms(conversion: Conversion) -> int:
+    """The time between an attempt that was given up and the next."""
+    return _doubled(conversion, _MAX_REST_MS)
+
+
+def next_phase(now: Situation) -> Conversion | None:
+    """The state that is due, which may be the present one; None if the topic is to become coordinated."""
+    conversion, phase = now.conversion, now.conversion.phase
+    if now.is_recovering:
+        return conversion
+    is_late = now.elapsed_ms > limit_ms(conversion)
+    if is_late and conversion.refuses_transactions:
+        return _failed(now, Phase.WAITING)
+    if not now.has_coordinator or broker_problem(now.topic, now.brokers) or not _is_done(now):
+        return conversion
+    if phase is Phase.SEALED:
+        return None
+    if phase is Phase.TIERING and is_late:
+        # What has arrived meanwhile would take about as long again.
+        return _failed(now, Phase.TIERING)
+    phases = list(Phase)
+    return replace(conversion, phase=phases[phases.index(phase) + 1], since_ms=now.now_ms)
+
+
+def _is_done(now: Situation) -> bool:
+    if now.conversion.phase is Phase.WAITING:
+        return now.elapsed_ms >= rest_ms(now.conversion)
+    if now.conversion.phase is Phase.DRAINING:
+        return not now.transactions and now.elapsed_ms >= _MIN_DRAIN_MS
+    reports = map(now.report_of, now.topic.partitions)
+    return all(each is not None and not each.waits_for for each in reports)
+
+
+def _failed(now: Situation, phase: Phase) -> Conversion:
+    before = now.conversion
+    return Conversion(
+        phase=phase, failures=before.failures + 1, failed_in=before.phase, since_ms=now.now_ms
+    )
+
+
+def _doubled(conversion: Conversion, most_ms: int) -> int:
+    return min(_FIRST_LIMIT_MS << min(conversion.failures, 16), most_ms)

@@ -1,0 +1,72 @@
+"""What is known of a conversion, and the operations behind `ConversionService`."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.config.conversion import Conversion, Wait
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.store import StoredLog
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """How far a leader has got in the phase `conversion`. The contract of `ConversionService` describes the fields.
+
+    Attributes:
+        changed_ms: When `tiered_offset` last moved in this phase, by the database's clock. The store sets it.
+    """
+
+    key: LogKey
+    conversion: str
+    leader_epoch: int
+    waits_for: Wait
+    tiered_offset: int
+    target_offset: int
+    changed_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """One topic's conversion and all that it depends on, at one moment.
+
+    Attributes:
+        reports: The last of each partition, by number. They may be outdated.
+        transactions: Unfinished ones that include the topic. Counted only while it is draining.
+        has_coordinator: The journal's shard has an owner that serves it.
+        is_recovering: The database is out of date, or being rebuilt.
+    """
+
+    topic: TopicInfo
+    conversion: Conversion
+    now_ms: int
+    brokers: Sequence[BrokerInfo]
+    reports: Mapping[int, Report]
+    transactions: int = 0
+    has_coordinator: bool = True
+    is_recovering: bool = False
+
+    @property
+    def elapsed_ms(self) -> int:
+        """Since the phase began. A clock that is set back must not keep a topic sealed."""
+        return abs(self.now_ms - self.conversion.since_ms)
+
+    def report_of(self, partition: PartitionInfo) -> Report | None:
+        """The present leader's report for the present phase."""
+        report = self.reports.get(partition.partition)
+        current = str(self.conversion), partition.leader_epoch
+        return report if report and (report.conversion, report.leader_epoch) == current else None
+
+
+class ConversionStore(Protocol):
+    """The conversions of a cluster."""
+
+    async def report(
+        self, broker_id: int, reports: Sequence[Report], logs: Mapping[LogKey, StoredLog]
+    ) -> None:
+        """Records those that are current. `logs` has the sealed partitions that are done. Idempotent."""
+
+    async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[Situation]:
+        """Of one topic or of all, by name."""

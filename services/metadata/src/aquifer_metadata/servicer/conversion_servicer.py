@@ -1,0 +1,85 @@
+"""gRPC front end of `ConversionStore`."""
+
+from collections.abc import AsyncIterator, Callable
+
+from aquifer.metadata.v1 import conversion_service_pb2 as pb
+from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceServicer
+from aquifer_core.config.conversion import CONVERSION, Wait, is_sealed
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.journal.logs import log_name
+from aquifer_core.journal.store import StoredLog
+from aquifer_core.text.escaping import shortened
+from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert.health import finding_to_pb
+from aquifer_rpc.journal_convert import key_from_pb, logs_from_pb
+
+from aquifer_metadata.domain.conversion.pending import finding, pending
+from aquifer_metadata.domain.conversion.ports import ConversionStore, Report
+
+
+class ConversionServicer(ConversionServiceServicer):
+    """Serves `ConversionService`."""
+
+    def __init__(self, store: ConversionStore, on_reported: Callable[[], None]) -> None:
+        self._store = store
+        self._on_reported = on_reported
+
+    async def ReportConversions(
+        self, request_iterator: AsyncIterator[pb.ReportConversionsRequest], context: object
+    ) -> pb.ReportConversionsResponse:
+        parts = [each async for each in request_iterator]
+        logs = {
+            log.key: log for log in logs_from_pb(each.log for each in parts if each.HasField("log"))
+        }
+        reports = [_report(each) for part in parts for each in part.reports]
+        for each in reports:
+            _check_log(each, logs.get(each.key))
+        if reports:
+            await self._store.report(parts[0].broker_id, reports, logs)
+            self._on_reported()
+        return pb.ReportConversionsResponse()
+
+    async def ListConversions(
+        self, request: pb.ListConversionsRequest, context: object
+    ) -> AsyncIterator[pb.ListConversionsResponse]:
+        topic_id = uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
+        for now in await self._store.situations(topic_id):
+            stuck = finding(now)
+            yield pb.ListConversionsResponse(
+                topic=now.topic.name,
+                phase=now.conversion.phase,
+                attempt=now.conversion.failures + 1,
+                pending=[
+                    pb.PendingConversionStep(
+                        partition=each.partition,
+                        reason=each.reason,
+                        text=each.text,
+                        for_ms=each.for_ms,
+                    )
+                    for each in pending(now)
+                ],
+                finding=None if stuck is None else finding_to_pb(stuck),
+            )
+
+
+def _report(message: pb.ConversionReport) -> Report:
+    if message.waits_for not in tuple(Wait):
+        raise InvalidRequestError(
+            f"waits_for has the unknown value {shortened(message.waits_for)!r}"
+        )
+    return Report(
+        key=key_from_pb(message.key),
+        conversion=message.conversion,
+        leader_epoch=message.leader_epoch,
+        waits_for=Wait(message.waits_for),
+        tiered_offset=message.tiered_offset,
+        target_offset=message.target_offset,
+    )
+
+
+def _check_log(report: Report, log: StoredLog | None) -> None:
+    is_final = is_sealed({CONVERSION: report.conversion}) and not report.waits_for
+    if is_final and (log is None or log.end_offset != report.target_offset):
+        raise InvalidRequestError(
+            f"{log_name(report.key)} is sealed and done; send its log, which ends at the target offset"
+        )
