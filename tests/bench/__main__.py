@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -32,6 +32,7 @@ from bench.authorization import measure as measure_authorization
 from bench.clouds import PARTS as CLOUD_PARTS
 from bench.compaction import measure as measure_compaction
 from bench.console import measure as measure_console
+from bench.conversion import measure as measure_conversion
 from bench.coordinator import measure as measure_coordinator
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
@@ -73,6 +74,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "diskless": dict(DISKLESS_PARTS),
     "stores": dict(STORE_PARTS),
     "coordinator": {"": measure_coordinator},
+    "conversion": {"": measure_conversion},
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
@@ -90,6 +92,7 @@ LONG = frozenset(
         "audit",
         "clouds",
         "console",
+        "conversion",
         "coordinator",
         "everyday",
         "metadata_topic",

@@ -7,12 +7,19 @@ from history.operations.schedule import random_steps
 # Its load is paced by the clock.
 pytestmark = pytest.mark.alone
 
-KINDS = {"add_broker", "delete_and_undelete", "lose_segment_object", "kill", "roll_database_back"}
+KINDS = {
+    "add_broker",
+    "convert",
+    "delete_and_undelete",
+    "lose_segment_object",
+    "kill",
+    "roll_database_back",
+}
 
 
 @pytest.mark.timeout(900)
 async def test_every_record_is_served_after_operations_and_database_rollbacks(tmp_path):
-    rounds = list(random_steps("mixed", 140, 10, KINDS))
+    rounds = list(random_steps("mixed", 529, 11, KINDS))
     drawn = [step.operation.__name__ for each in rounds for step in each]
     assert (set(drawn), drawn.count("roll_database_back")) == (KINDS, 2)
 

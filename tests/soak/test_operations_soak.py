@@ -3,8 +3,14 @@
 import os
 
 import pytest
+from aquifer_core.config.conversion import Phase, conversion_of
+from aquifer_core.config.topic import is_coordinated
+from fixtures.polling import eventually
+from history import coordinators, faults
+from history.cluster import RECOVERY_S
+from history.operations.actions import convert
 from history.operations.run import run_operations
-from history.operations.schedule import KINDS, random_steps
+from history.operations.schedule import KINDS, Step, random_steps
 from history.soak import CHOSEN, SEED, keep_logs
 
 OPERATIONS = int(os.environ.get("AQUIFER_SOAK_FAULTS", "300"))
@@ -22,3 +28,33 @@ async def test_a_healthy_status_means_that_every_record_is_served(tmp_path, caps
             tmp_path, shape, list(random_steps(shape, SEED, count, CHOSEN or KINDS))
         )
     assert found == {}
+
+
+def kill_in(phase, fault):
+    """An operation that kills a process once the newest conversion is in a phase, or has ended."""
+
+    async def operation(site, *_):
+        async def leader_once_due():
+            snapshot = await site.cluster.metadata.snapshot()
+            [topic] = [each for each in snapshot.topics if each.name == site.convertible[-1]]
+            conversion = conversion_of(topic.configs)
+            is_due = (conversion and conversion.phase is phase) or is_coordinated(topic.configs)
+            return is_due and topic.partitions[0].leader
+
+        await fault(site.cluster, await eventually(leader_once_due, RECOVERY_S, 0.03), 1)
+
+    operation.__name__ = f"{fault.__name__} in {phase or 'the end'}"
+    return operation
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("phase", [Phase.TIERING, Phase.DRAINING, Phase.SEALED, None])
+async def test_conversions_outlive_kills_in_every_phase(tmp_path, capsys, phase):
+    keep_logs(f"conversions-{phase}", tmp_path)
+    kills = (faults.kill, faults.kill_metadata, faults.kill_manager, coordinators.kill_coordinator)
+    rounds = [
+        [Step(convert, "new topic", SEED + number), Step(kill_in(phase, fault), "process", number)]
+        for number, fault in enumerate(kills)
+    ]
+    with capsys.disabled():
+        assert await run_operations(tmp_path, "mixed", rounds) == {}

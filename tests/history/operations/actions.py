@@ -5,6 +5,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 
+from aquifer_core.config.topic import is_coordinated
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.stack import BUCKET, STATELESS
 from confluent_kafka import TopicPartition
@@ -29,6 +30,7 @@ _CONFIGS = (
     "local.retention.bytes=1",
     "local.retention.bytes=4096",
 )
+_CONVERT = ("--set", "diskless.enable=true", "--set", "diskless.mode=coordinator")
 _MAX_PARTITIONS = 2
 _HISTORY_S = 300
 # Two task intervals of the manager. There is nothing to wait for where retention rightly deletes nothing.
@@ -86,6 +88,40 @@ async def add_partitions(site, topic, rng):
         await change_config(site, topic, rng)
     else:
         await site.grow(topic, site.partitions[topic] + 1)
+
+
+async def add_convertible_topic(site, rng):
+    """Before a round with `convert`. A conversion is permanent, so each needs a topic of its own."""
+    if not SHAPES[site.shape][0]:
+        return
+    name = f"converted{len(site.convertible)}"
+    site.topics[name] = rng.choice(
+        (site.topics[INPUT], site.topics["tiered"], site.topics["diskless"])
+    )
+    await site.succeeds("topics", "create", name, *site.topics[name], done_if="ALREADY_EXISTS")
+    await site.until_in_manifest(name)
+    site.partitions[name] = 1
+    site.convertible.append(name)
+    await site.until_progress()
+
+
+async def convert(site, *_):
+    """It does not wait, so that the conversion meets the other operations of its round."""
+    for name in site.convertible[-1:]:
+        await site.succeeds("topics", "alter", name, *_CONVERT)
+
+
+async def finish_conversion(site):
+    """A rebuild may have lost the request."""
+    if not site.convertible:
+        return
+    name = site.convertible[-1]
+    await site.succeeds("topics", "alter", name, *_CONVERT, "--set", "segment.ms=10000")
+    await site.cluster.until(
+        lambda snapshot: any(
+            each.name == name and is_coordinated(each.configs) for each in snapshot.topics
+        )
+    )
 
 
 async def delete_records(site, topic, rng):

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import random
 import time
 from collections import Counter
 from datetime import UTC, datetime
@@ -10,7 +11,7 @@ from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.stack import STATELESS
 from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S, running_cluster
-from history.operations.actions import trim
+from history.operations.actions import add_convertible_topic, convert, finish_conversion, trim
 from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.remedies import Operator
 from history.operations.site import KEEP_ALL, SHAPES, Site
@@ -60,6 +61,8 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
                 try:
                     await _carry_out(site, steps)
                     await operator.until_healthy()
+                    if any(each.operation is convert for each in steps):
+                        await finish_conversion(site)
                     await _check(site, number)
                     await trim(site)
                 except* (AssertionError, ProcessFailedError) as stuck:
@@ -79,6 +82,9 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
 
 
 async def _carry_out(site, steps):
+    for each in steps:
+        if each.operation is convert:
+            await add_convertible_topic(site, random.Random(each.seed))
     async with asyncio.TaskGroup() as group:
         for each in steps:
             if each.target != "database":

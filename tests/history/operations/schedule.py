@@ -28,6 +28,7 @@ _CHANCES = {
     "coordinators": 0.6,
     "services": 0.5,
     "database": 0.25,
+    "new topic": 0.15,
 }
 # Each with its weight and its kind of target.
 _OPERATIONS = (
@@ -43,6 +44,7 @@ _OPERATIONS = (
     (actions.delete_and_undelete, 5, "topic"),
     (actions.lose_segment_object, 4, "topic"),
     (actions.lose_wal_file, 3, "topic"),
+    (actions.convert, 1, "new topic"),
     (actions.cut_standby_from_storage, 1, "coordinators"),
     (disasters.lose_database, 4, "database"),
     (disasters.roll_database_back, 3, "database"),

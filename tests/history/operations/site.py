@@ -42,6 +42,7 @@ def topics_of(shape):
 class Site:
     """Attributes:
     added: The settings of the brokers that operations have added, by number.
+    convertible: The topics that were created to be converted, the newest last.
     to_scrub: The topics that have lost an object.
     """
 
@@ -52,6 +53,7 @@ class Site:
         self.ledger = Ledger()
         self.applications = Applications(cluster, self.ledger, self.partitions)
         self.added = {}
+        self.convertible = []
         self.to_scrub = set()
 
     def child(self, name):
