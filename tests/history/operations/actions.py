@@ -31,6 +31,7 @@ _CONFIGS = (
     "local.retention.bytes=4096",
 )
 _CONVERT = ("--set", "diskless.enable=true", "--set", "diskless.mode=coordinator")
+_COMPACTED = "--config=cleanup.policy=compact,delete"
 _MAX_PARTITIONS = 2
 _HISTORY_S = 300
 # Two task intervals of the manager. There is nothing to wait for where retention rightly deletes nothing.
@@ -95,8 +96,9 @@ async def add_convertible_topic(site, rng):
     if not SHAPES[site.shape][0]:
         return
     name = f"converted{len(site.convertible)}"
+    classic = site.topics[INPUT]
     site.topics[name] = rng.choice(
-        (site.topics[INPUT], site.topics["tiered"], site.topics["diskless"])
+        (classic, (*classic, _COMPACTED), site.topics["tiered"], site.topics["diskless"])
     )
     await site.succeeds("topics", "create", name, *site.topics[name], done_if="ALREADY_EXISTS")
     await site.until_in_manifest(name)
@@ -109,6 +111,9 @@ async def convert(site, *_):
     """It does not wait, so that the conversion meets the other operations of its round."""
     for name in site.convertible[-1:]:
         await site.succeeds("topics", "alter", name, *_CONVERT)
+        if _COMPACTED in site.topics[name]:
+            # Otherwise a rebuild would leave it to the operator to delete the copies.
+            await site.until_in_manifest(name)
 
 
 async def finish_conversion(site):

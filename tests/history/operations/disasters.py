@@ -154,7 +154,7 @@ async def _rebuild(site, rng):
         *(each.start() for each in stopped if each.state is not ProcessState.READY)
     )
     # The restored settings may be those of a moment ago.
-    for topic in site.topics.keys() - {INPUT, RESULTS}:
+    for topic in site.topics.keys() - {INPUT, RESULTS, *site.convertible}:
         await restore_retention(site, topic)
         await site.grow(topic, site.partitions[topic])
 

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
+from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_core.config.conversion import Phase, conversion_of
 from aquifer_core.config.topic import is_coordinated
 from aquifer_metadata.domain.conversion import pending, phases
@@ -358,11 +359,129 @@ async def test_a_sealed_conversion_can_be_cancelled_and_tools_see_the_requested_
     assert (conversion_of(stored), is_coordinated(stored)) == (None, False)
 
 
+class Table:
+    """The compacted topic `t`, on brokers that compact only when a test says so."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    @property
+    def leader(self):
+        return self.cluster.any.view.topic("t").partition(0).leader
+
+    def log(self, broker_id):
+        [found] = self.cluster.nodes[broker_id].services.logs.logs()
+        return found
+
+    async def write(self, **values):
+        """Into a segment of their own on every replica."""
+        producer = Producer({"bootstrap.servers": self.cluster.bootstrap, "log_level": 0})
+        for key, value in values.items():
+            producer.produce("t", value, key)
+        assert await in_thread(producer.flush, CLIENT_DEADLINE_S) == 0
+        for log in [
+            each for node in self.cluster.nodes.values() for each in node.services.logs.logs()
+        ]:
+            await log.roll_active()
+            await eventually(lambda log=log: log.high_watermark == log.log_end_offset)
+            await log.flush()
+
+    async def compact(self, broker_id):
+        await eventually(partial(self.log(broker_id).compact, CleanerSettings()))
+
+    async def until_waits(self, reason):
+        await eventually(
+            partial(
+                self.cluster.sql, f"SELECT 1 FROM conversion_report WHERE waits_for = '{reason}'"
+            )
+        )
+
+    async def read(self, count):
+        found = await in_thread(
+            partial(consume, self.cluster.bootstrap, "t", count, group=str(count))
+        )
+        return [(each.offset(), each.key().decode(), each.value()) for each in found]
+
+
+@pytest.fixture
+async def table(cluster):
+    await cluster.stop(1, 2)
+    await cluster.start(
+        1,
+        2,
+        **{"log.cleaner.backoff.ms": "3600000", "log.flush.offset.checkpoint.interval.ms": "100"},
+    )
+    await create(
+        cluster, cleanup_policy="compact", delete_retention_ms="0", min_cleanable_dirty_ratio="0"
+    )
+    return Table(cluster)
+
+
+async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(cluster, table):
+    first, second = table.leader, 3 - table.leader
+    await table.write(erased=b"0", kept=b"1")
+    await table.write(erased=None, kept=b"3")
+    # Only the follower removes the value, and then its tombstone.
+    for _ in range(2):
+        await table.compact(second)
+    await table.write(late=b"4")
+    with hold_phase(Phase.TIERING):
+        await alter(cluster, "t", COORDINATED)
+        await table.until_waits("compaction")
+        assert await cluster.sql("SELECT 1 FROM remote_log_segment") == []
+        await table.compact(first)
+        await table.until_waits("")
+        await cluster.stop(first)
+        await table.until_waits("compaction")
+        await table.compact(second)
+        await table.write(late=None)
+        assert not await table.log(second).compact(CleanerSettings())
+    await until_coordinated(cluster)
+    await cluster.replace_brokers(3)
+
+    async def is_compacted():
+        return await cluster.sql(
+            "SELECT 1 FROM remote_log_segment WHERE rewrite ->> 'compacted_below' = '6'"
+        )
+
+    await eventually(is_compacted)
+    await table.write(new=b"6")
+    values = {}
+    async with asyncio.timeout(CLIENT_DEADLINE_S):
+        for count in range(2, 6):
+            values = {key: value for _, key, value in await table.read(count)}
+            if "new" in values:
+                break
+    assert {key: value for key, value in values.items() if value} == {"kept": b"3", "new": b"6"}
+
+
+async def test_a_compacted_topic_is_as_before_once_its_conversion_is_cancelled(cluster, table):
+    before = await cluster.stored_configs("t")
+    await table.write(a=b"0", gone=None)
+    await table.compact(table.leader)
+    await table.write(a=b"2", b=b"3")
+    with hold_phase(Phase.TIERING):
+        await alter(cluster, "t", COORDINATED | {"local.retention.ms": "1"})
+        await table.until_waits("compaction")
+        await table.compact(table.leader)
+        await table.until_waits("")
+        assert await table.log(table.leader).apply_local_retention() == 0
+        assert await table.read(3) == [(1, "gone", None), (2, "a", b"2"), (3, "b", b"3")]
+        with pytest.raises(KafkaException, match="cannot start or stop compaction"):
+            await alter(cluster, "t", {"cleanup.policy": "delete"})
+        await alter(cluster, "t", dict.fromkeys(["diskless.mode", "local.retention.ms"]))
+    assert await cluster.stored_configs("t") == before
+    await eventually(lambda: not list(cluster.root.glob("store/t-*/**/*.log")))
+    await table.write(b=b"4")
+    await table.compact(table.leader)
+    assert await table.read(2) == [(2, "a", b"2"), (4, "b", b"4")]
+
+
 async def test_what_cannot_be_converted_is_refused_with_the_reason(cluster, command):
     await create(cluster)
-    await create(cluster, "table", cleanup_policy="compact")
+    await create(cluster, "tiered", remote_storage_enable="true")
     for topic, configs, reason in (
-        ("table", COORDINATED, "a compacted topic cannot be converted"),
+        ("tiered", COORDINATED | {"cleanup.policy": "compact"}, "cannot start or stop compaction"),
         ("t", {"diskless.mode": "coordinator"}, "set diskless.enable=true"),
         ("t", {"aquifer.diskless.conversion": "sealed,0,waiting,1"}, "the cluster manages"),
     ):

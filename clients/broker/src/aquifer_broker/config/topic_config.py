@@ -15,6 +15,7 @@ from aquifer_core.config.topic import (
     TOPIC_DEFINITIONS,
     check_topic_configs,
     implied_configs,
+    is_converting_compacted,
 )
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.escaping import shortened
@@ -89,7 +90,7 @@ def effective_log_config(
     what the topic may be meant to keep: it pauses expiration instead. So does a default that is disputed,
     or that this broker does not share with the cluster, as before it registers.
     """
-    config = defaults
+    config, is_converting = defaults, is_converting_compacted(configs)
     must_keep = any(
         (
             each.dispute
@@ -108,7 +109,9 @@ def effective_log_config(
                 "topic_config_ignored", key=key, value=shortened(value), error=str(error)
             )
             must_keep |= key in _DECIDE_EXPIRATION
-    if config.remote_storage_enable and config.compact and "cleanup.policy" not in configs:
+    if is_converting:
+        config = replace(config, diskless_enable=False, is_converting_compacted=True)
+    elif config.remote_storage_enable and config.compact and "cleanup.policy" not in configs:
         logger.warning(
             "tiered_topic_not_compacted",
             configs=dict(configs),

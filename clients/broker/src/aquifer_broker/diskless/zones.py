@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.zones import by_zone, serving
-from aquifer_core.config.topic import DISKLESS_ENABLE, is_coordinated, is_true
+from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.cluster.view import ClusterView
@@ -20,7 +20,7 @@ _ZONE: Final = re.compile(r"diskless_az=([^,;\s]+)")
 
 def is_diskless(topic: TopicInfo | None) -> bool:
     """Whether new records of a topic go to WAL files."""
-    return topic is not None and is_true(topic.configs, DISKLESS_ENABLE)
+    return topic is not None and diskless_mode(topic.configs) is not None
 
 
 def has_coordinated_topics(view: ClusterView) -> bool:

@@ -52,6 +52,7 @@ class LogConfig:
     remote_log_delete_on_disable: bool = False
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
+    is_converting_compacted: bool = False
 
     @property
     def compact(self) -> bool:
@@ -75,13 +76,15 @@ class LogConfig:
 
     @property
     def tiered(self) -> bool:
-        """Whether the topic is tiered; a compacted one only if it is coordinated."""
-        return self.remote_storage_enable and (self.is_coordinated or not self.compact)
+        """Whether the topic is tiered; a compacted one only if it is coordinated, or becoming so."""
+        return self.remote_storage_enable and (
+            self.is_coordinated or self.is_converting_compacted or not self.compact
+        )
 
     @property
     def copied_to_remote(self) -> bool:
         """Whether new segments are copied, so that local retention applies (Kafka's UnifiedLog)."""
-        return self.tiered and not self.remote_log_copy_disable
+        return self.tiered and not (self.remote_log_copy_disable or self.is_converting_compacted)
 
     @property
     def effective_local_retention_ms(self) -> int:

@@ -411,6 +411,15 @@ class PartitionLog(Log):
         """Runs a round of compaction if one is due; returns whether one completed."""
         return await self._compactor.compact(settings)
 
+    @property
+    def awaits_last_round(self) -> bool:
+        return self._compactor.awaits_last_round
+
+    def request_last_round(self, offset: int) -> None:
+        """Has a leader's log compacted up to a roll, once in a conversion."""
+        if self._compactor.last_round_until is None:
+            self._compactor.last_round_until = offset
+
     async def flush(self) -> None:
         """fsync up to the end offset; moves the recovery point."""
         now_ms = self._resources.clock.now_ms()
@@ -434,6 +443,8 @@ class PartitionLog(Log):
         if state.config.tiered and not config.tiered:
             state.log_start_offset = state.local_log_start_offset
             state.highest_offset_in_remote_storage = -1
+        if not config.is_converting_compacted:
+            self._compactor.last_round_until = None
         state.config = config
         state.segments.active.update_config(config)
 

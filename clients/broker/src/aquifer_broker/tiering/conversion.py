@@ -150,10 +150,14 @@ class Conversions:
             task.target_offset, task.is_announced = await log.roll_active(), False
         target = log.log_end_offset if is_sealed else task.target_offset
         tiered = min(max(log.log_start_offset, log.highest_offset_in_remote_storage + 1), target)
+        if log.awaits_last_round:
+            log.request_last_round(target)
         if log.high_watermark < target:
             waits_for = Wait.REPLICAS
         elif log.last_stable_offset < target:
             waits_for = Wait.TRANSACTIONS
+        elif log.awaits_last_round:
+            waits_for = Wait.COMPACTION
         else:
             waits_for = Wait.TIERING if tiered < target else Wait.NOTHING
         if waits_for is Wait.TIERING and not task.is_announced:

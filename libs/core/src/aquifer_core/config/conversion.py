@@ -31,6 +31,7 @@ class Wait(StrEnum):
     NOTHING = ""
     REPLICAS = "replicas"
     TRANSACTIONS = "transactions"
+    COMPACTION = "compaction"
     TIERING = "tiering"
 
 

@@ -16,6 +16,7 @@ from aquifer_core.config.topic import (
     DISKLESS_USED,
     REMOTE_STORAGE_ENABLE,
     implied_configs,
+    is_converting_compacted,
     is_coordinated,
     may_have_placeholders,
 )
@@ -123,6 +124,10 @@ def _with_mode_deferred(
     if is_coordinated(configs) or (current and is_untouched):
         stored.pop(DISKLESS_MODE, None)
         stored[CONVERSION] = str(current or Conversion())
+    elif is_converting_compacted(before):
+        # It was never diskless, and only a conversion may tier it.
+        for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
+            stored.pop(key, None)
     return stored
 
 

@@ -35,6 +35,7 @@ __all__ = [
     "check_topic_configs",
     "diskless_mode",
     "implied_configs",
+    "is_converting_compacted",
     "is_coordinated",
     "is_true",
     "may_have_placeholders",
@@ -384,9 +385,14 @@ def is_compacted_remotely(configs: Mapping[str, str]) -> bool:
     return is_coordinated(configs) and "compact" in configs.get("cleanup.policy", "")
 
 
+def is_converting_compacted(configs: Mapping[str, str]) -> bool:
+    """Whether a compacted topic is being converted. It takes classic writes until the end, and its segments in the bucket are only copies."""
+    return conversion_of(configs) is not None and "compact" in configs.get("cleanup.policy", "")
+
+
 def diskless_mode(configs: Mapping[str, str]) -> str | None:
     """`leader` or `coordinator`; None unless the topic is diskless."""
-    if not is_true(configs, DISKLESS_ENABLE):
+    if not is_true(configs, DISKLESS_ENABLE) or is_converting_compacted(configs):
         return None
     return "coordinator" if is_coordinated(configs) else "leader"
 
@@ -401,7 +407,10 @@ def implied_configs(
 ) -> dict[str, str]:
     """The configs to store in addition to `configs` for a topic that is or was diskless."""
     implied = {}
-    if may_have_placeholders(before or {}) and not may_have_placeholders(configs):
+    had_placeholders = may_have_placeholders(before or {}) and not is_converting_compacted(
+        before or {}
+    )
+    if had_placeholders and not may_have_placeholders(configs):
         implied[DISKLESS_USED] = "true"
     if (implied or may_have_placeholders(configs)) and REMOTE_STORAGE_ENABLE not in configs:
         implied[REMOTE_STORAGE_ENABLE] = "true"
@@ -438,16 +447,16 @@ def check_topic_configs(
                 metadata={"key": shortened(key), "value": shortened(text)},
             )
     _check_mode(configs, before)
-    if is_compacted_remotely(configs):
-        values["cleanup.policy"] = ()
     if conversion_of(configs):
-        _check_convertible(values)
+        _check_policy_kept(configs, before or {})
+    if is_compacted_remotely(configs) or is_converting_compacted(configs):
+        values["cleanup.policy"] = ()
     if may_have_placeholders(configs):
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
         _check_tiered(values)
-    elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not values.get(
-        "remote.log.delete.on.disable"
+    elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not (
+        values.get("remote.log.delete.on.disable") or is_converting_compacted(before or {})
     ):
         raise refusal(
             REMOTE_STORAGE_ENABLE,
@@ -473,15 +482,17 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
         raise refusal(DISKLESS_ENABLE, "false", remedy)
 
 
-def _check_convertible(values: Mapping[str, Any]) -> None:
-    if "compact" in (policy := values.get("cleanup.policy", ())):
-        raise refusal(
-            "cleanup.policy",
-            ",".join(sorted(policy)),
-            "a compacted topic cannot be converted, because its replicas are compacted differently, and"
-            " a change of leader during the upload could bring deleted keys back; leave it on brokers with"
-            " disks, or copy its records to a new coordinated topic",
-        )
+def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) -> None:
+    """The log of a compacted topic is uploaded whole, and by its own rules."""
+    is_switched = is_converting_compacted(configs) != is_converting_compacted(before)
+    if is_switched and is_true(before, REMOTE_STORAGE_ENABLE):
+        remedy = "a tiered topic cannot start or stop compaction during a conversion; change the policy once that is complete"
+        if "compact" in before.get("cleanup.policy", "") and not conversion_of(before):
+            remedy = (
+                "the bucket has segments of an earlier conversion; first delete them with"
+                f" {REMOTE_STORAGE_ENABLE}=false and remote.log.delete.on.disable=true"
+            )
+        raise refusal("cleanup.policy", configs.get("cleanup.policy", "delete"), remedy)
 
 
 def _check_diskless(values: Mapping[str, Any]) -> None:

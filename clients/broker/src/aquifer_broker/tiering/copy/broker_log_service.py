@@ -154,7 +154,7 @@ def _describe(
     log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()
     active = None
-    if query.max_segments > 0:
+    if query.max_segments > 0 and not log.awaits_last_round:
         active = log.usage.active_segment(diskless_segment_ms)
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
     return LogDescription(

@@ -73,7 +73,7 @@ class ConversionReport(_message.Message):
     leader_epoch: _builtins.int
     """The epoch in which the broker leads."""
     waits_for: _builtins.str
-    """`replicas`, `transactions` or `tiering`; empty if the partition is done with the phase."""
+    """`replicas`, `transactions`, `compaction` or `tiering`; empty if the partition is done with the phase."""
     tiered_offset: _builtins.int
     """Earlier records are tiered or deleted."""
     target_offset: _builtins.int
@@ -190,7 +190,7 @@ class PendingConversionStep(_message.Message):
     partition: _builtins.int
     """Unset if it concerns the whole topic."""
     reason: _builtins.str
-    """`brokers`, `coordinator`, `recovery`, `retry`, `leader`, `replicas`, `transactions` or `tiering`."""
+    """`brokers`, `coordinator`, `recovery`, `retry`, `leader`, `replicas`, `transactions`, `compaction` or `tiering`."""
     text: _builtins.str
     """For people."""
     for_ms: _builtins.int

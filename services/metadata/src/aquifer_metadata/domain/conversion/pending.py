@@ -98,6 +98,8 @@ def _of_partition(now: Situation, partition: PartitionInfo) -> Pending | None:
             text += ", and too few in-sync replicas have them"
         elif report.waits_for is Wait.TRANSACTIONS:
             text += ", and a transaction among them is open"
+        elif report.waits_for is Wait.COMPACTION:
+            text += ", and the leader must compact them first, which min.compaction.lag.ms, paused expiration or log.cleaner.enable=false holds up"
     else:
         return None
     return Pending(

@@ -5,6 +5,8 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.topology import COMPACTION_FEATURE, BrokerInfo
+from aquifer_core.config.conversion import CONVERSION
+from aquifer_core.config.declared import requested_configs
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE, is_compacted_remotely
 from aquifer_core.errors import InvalidConfigurationError
@@ -17,7 +19,8 @@ _OLDER_BROKERS: Final = text(f"""
 SELECT array_agg(broker_id ORDER BY broker_id) FROM broker WHERE alive AND '{COMPACTION_FEATURE}' <> ALL (features)
 """)
 _COMPACTED_TOPIC: Final = text(f"""
-SELECT name FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator' AND configs ->> 'cleanup.policy' LIKE '%compact%' LIMIT 1
+SELECT name FROM topic WHERE (trim(configs ->> '{DISKLESS_MODE}') = 'coordinator' OR configs ? '{CONVERSION}')
+  AND configs ->> 'cleanup.policy' LIKE '%compact%' LIMIT 1
 """)
 
 
@@ -25,7 +28,9 @@ async def check_may_compact(
     connection: AsyncConnection, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
     """Raises `InvalidConfigurationError` if a topic is to become compacted and coordinated, and the cluster is not ready for that."""
-    if not is_compacted_remotely(configs) or is_compacted_remotely(before):
+    if not is_compacted_remotely(requested_configs(configs)) or is_compacted_remotely(
+        requested_configs(before)
+    ):
         return
     if older := await connection.scalar(_OLDER_BROKERS):
         remedy = f"brokers {older} cannot serve a compacted coordinated topic; upgrade them"
