@@ -19,18 +19,16 @@ async def compact(site, topic, rng):
     site.ledger.repeat_keys.add(topic)
     await site.until_progress()
     policy = rng.choice(("compact", "compact,delete"))
-    await site.succeeds("topics", "alter", topic, "--set", f"cleanup.policy={policy}")
-    await _until_rewritten(site, topic, lambda each: each["compacted"])
+    await _until_rewritten(site, topic, lambda each: each["compacted"], f"cleanup.policy={policy}")
     site.ledger.repeat_keys.remove(topic)
     await restore_retention(site, topic)
 
 
-async def _until_rewritten(site, topic, is_wanted):
+async def _until_rewritten(site, topic, is_wanted, *configs):
     """Rolls every second until a rewritten segment has records that were not tiered before."""
     tiered_until = (await site.tiered_until())[topic]
-    await site.succeeds(
-        "topics", "alter", topic, "--set", "segment.ms=1000", "--set", "file.delete.delay.ms=10000"
-    )
+    configs += ("segment.ms=1000", "file.delete.delay.ms=10000")
+    await site.succeeds("topics", "alter", topic, *(f"--set={each}" for each in configs))
 
     async def is_rewritten():
         segments = (await site.succeeds("segments", "list", topic)).document["segments"]
