@@ -112,8 +112,8 @@ def _split(data: bytes, wanted: range) -> tuple[list[RecordBatch], bytes]:
 
 def _corrupt(segment: RemoteLogSegmentMetadata, problem: str) -> CorruptSegmentError:
     segment_id = str(segment.segment_id.id)
-    topic = shell_arguments(segment.topic_id_partition.topic)
+    topic = segment.topic_id_partition.topic
     return CorruptSegmentError(
-        f"segment {segment_id} {problem}; run `aquifer scrub {topic}`",
+        f"segment {segment_id} {problem}; run `aquifer scrub {shell_arguments(topic)}`",
         metadata={"segmentId": segment_id},
     )
