@@ -4,7 +4,6 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 from alembic import op
-from sqlalchemy.dialects.postgresql import JSONB
 
 revision: str = "0021"
 down_revision: str | None = "0020"
@@ -13,12 +12,13 @@ depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:
-    op.add_column(
-        "remote_log_partition",
-        sa.Column("generation", sa.BigInteger, nullable=False, server_default="0"),
+    op.execute(
+        "ALTER TABLE remote_log_partition ADD COLUMN IF NOT EXISTS generation bigint NOT NULL DEFAULT 0"
     )
-    op.add_column("remote_log_segment", sa.Column("rewrite", JSONB(none_as_null=True)))
-    op.add_column("remote_log_segment", sa.Column("kept_until", sa.DateTime(timezone=True)))
+    op.execute(
+        "ALTER TABLE remote_log_segment ADD COLUMN IF NOT EXISTS rewrite jsonb,"
+        " ADD COLUMN IF NOT EXISTS kept_until timestamptz"
+    )
     op.create_table(
         "older_process",
         sa.Column("caller", sa.Text, primary_key=True),
@@ -32,7 +32,5 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
+    """Leaves the columns, which earlier releases ignore. The bucket keeps its generations, so they must never start again."""
     op.drop_table("older_process")
-    op.drop_column("remote_log_segment", "kept_until")
-    op.drop_column("remote_log_segment", "rewrite")
-    op.drop_column("remote_log_partition", "generation")
