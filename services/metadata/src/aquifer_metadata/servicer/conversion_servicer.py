@@ -28,6 +28,8 @@ class ConversionServicer(ConversionServiceServicer):
         self, request_iterator: AsyncIterator[pb.ReportConversionsRequest], context: object
     ) -> pb.ReportConversionsResponse:
         parts = [each async for each in request_iterator]
+        if not parts:
+            raise InvalidRequestError("the call has no request; send one with the broker's reports")
         logs = {
             log.key: log for log in logs_from_pb(each.log for each in parts if each.HasField("log"))
         }

@@ -61,7 +61,7 @@ class ConversionServiceServicer:
         """Records a leader's progress. A report of another phase, leader or leader epoch than the current one is ignored. Idempotent.
 
         Errors:
-        * `INVALID_ARGUMENT`: a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
+        * `INVALID_ARGUMENT`: there is no request, a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

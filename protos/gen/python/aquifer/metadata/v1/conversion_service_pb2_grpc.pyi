@@ -41,7 +41,7 @@ class ConversionServiceStub:
     """Records a leader's progress. A report of another phase, leader or leader epoch than the current one is ignored. Idempotent.
 
     Errors:
-    * `INVALID_ARGUMENT`: a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
+    * `INVALID_ARGUMENT`: there is no request, a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
     """
     ListConversions: _grpc.UnaryStreamMultiCallable[_conversion_service_pb2.ListConversionsRequest, _conversion_service_pb2.ListConversionsResponse]
     """Lists the conversions that are not complete.
@@ -63,7 +63,7 @@ class ConversionServiceAsyncStub(ConversionServiceStub):
     """Records a leader's progress. A report of another phase, leader or leader epoch than the current one is ignored. Idempotent.
 
     Errors:
-    * `INVALID_ARGUMENT`: a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
+    * `INVALID_ARGUMENT`: there is no request, a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
     """
     ListConversions: _aio.UnaryStreamMultiCallable[_conversion_service_pb2.ListConversionsRequest, _conversion_service_pb2.ListConversionsResponse]  # type: ignore[assignment]
     """Lists the conversions that are not complete.
@@ -88,7 +88,7 @@ class ConversionServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records a leader's progress. A report of another phase, leader or leader epoch than the current one is ignored. Idempotent.
 
         Errors:
-        * `INVALID_ARGUMENT`: a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
+        * `INVALID_ARGUMENT`: there is no request, a key or `waits_for` is malformed, or a sealed partition is done and lacks its log.
         """
 
     @_abc_1.abstractmethod
