@@ -173,4 +173,8 @@ async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_serve
 
         snapshot = await session.metadata.snapshot()
         for_older_service = await sources._add_up_listings(session.metadata, snapshot, "small")
-        assert for_older_service == await sources.read_remote_usage(session, snapshot, "small")
+        usage = await sources.read_remote_usage(session, snapshot, "small")
+        for each in usage:
+            # An older service rewrites nothing, so nothing is pending.
+            each.unmerged_segments = each.uncompacted_bytes = 0
+        assert for_older_service == usage

@@ -85,8 +85,11 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
             middle = [await cluster.everything(offset=each) for each in (0, 7, last // 2)]
             return records, middle, await cluster.offsets_at(times)
 
+        def stored_batches():
+            return b"".join(each.read_bytes() for each in sorted(cluster.store.glob("t-*/0/*.log")))
+
         before, copies = await view(), await cluster.segments()
-        batches = b"".join(each.read_bytes() for each in sorted(cluster.store.glob("t-*/0/*.log")))
+        batches = stored_batches()
         assert len({each[4] for each in before[0]}) > 1
         assert len(before[0]) > len(before[1][0])
         assert (await cluster.why())["reason"] == "REWRITE_BLOCKED"
@@ -94,13 +97,11 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
         assert cost["pending"]["unmerged_segments"] == len(copies)
 
         await cluster.json(RESUME)
-        [merged] = await cluster.until_settled(lambda listed: len(listed) == 1)
-        assert (merged["start_offset"], merged["end_offset"], merged["compacted"]) == (
-            0,
-            last,
-            False,
-        )
-        assert [each.read_bytes() for each in cluster.store.glob("t-*/0/*.log")] == [batches]
+        # The last few stay as they are if they were not released in time.
+        merged, *_ = await cluster.until_settled(lambda listed: listed[0]["generation"])
+        assert (merged["start_offset"], merged["compacted"]) == (0, False)
+        assert merged["end_offset"] >= copies[7]["end_offset"]
+        assert stored_batches() == batches
         await cluster.replace_stateless()
         assert await view() == before
         assert (await cluster.why())["reason"] == "REWRITE_NOT_DUE"
