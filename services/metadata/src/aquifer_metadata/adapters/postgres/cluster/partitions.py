@@ -127,10 +127,15 @@ class SqlPartitionStore:
             live = await live_broker_epochs(changes.connection)
             # A leader that has not heard of its topic's conversion would adopt the home's state, and lead again.
             found = await _by_id(changes.connection, requests)
-            replicated = [None if each and each.coordinated else each for each in found]
+            current = [
+                None
+                if each and each.coordinated and request.leader_epoch != each.state.leader_epoch
+                else each
+                for request, each in zip(requests, found, strict=True)
+            ]
             return await _apply_each(
                 changes,
-                zip(requests, replicated, strict=True),
+                zip(requests, current, strict=True),
                 lambda request, stored: leadership.with_isr(stored.state, request, live),
             )
 
