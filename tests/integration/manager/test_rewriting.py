@@ -97,10 +97,9 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
         assert cost["pending"]["unmerged_segments"] == len(copies)
 
         await cluster.json(RESUME)
-        # The last few stay as they are if they were not released in time.
-        merged, *_ = await cluster.until_settled(lambda listed: listed[0]["generation"])
-        assert (merged["start_offset"], merged["compacted"]) == (0, False)
-        assert merged["end_offset"] >= copies[7]["end_offset"]
+        [merged] = await cluster.until_settled(lambda listed: len(listed) == 1)
+        assert (merged["start_offset"], merged["end_offset"]) == (0, last)
+        assert not merged["compacted"]
         assert stored_batches() == batches
         await cluster.replace_stateless()
         assert await view() == before
@@ -307,9 +306,14 @@ async def test_work_that_is_stuck_is_a_finding_and_a_damaged_segment_stops_only_
         [finding] = await eventually(stuck, interval_s=0.2)
         assert "aquifer why t" in finding["remedy"]
         assert (await cluster.why())["reason"] == "REWRITE_FAILING"
-        finished = [
-            each["start_offset"]
-            for each in await cluster.segments()
-            if each["state"] == "COPY_SEGMENT_FINISHED"
-        ]
-        assert finished == [0, 1, 2, 3, 4]
+
+        async def is_rest_merged():
+            finished = [
+                each["start_offset"]
+                for each in await cluster.segments()
+                if each["state"] == "COPY_SEGMENT_FINISHED"
+            ]
+            assert finished == [0, 1, 2, 3, 4]
+            return True
+
+        await eventually(is_rest_merged, interval_s=0.2)
