@@ -14,6 +14,7 @@ from aquifer_rpc.process.gc_tuning import collecting_at_intervals, loading
 with loading():
     import uvloop
     from aquifer_core import __version__
+    from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
     from aquifer_core.errors import InvalidConfigurationError, PreconditionError
     from aquifer_core.text.escaping import one_line
     from aquifer_core.text.redaction import HIDDEN
@@ -26,6 +27,7 @@ with loading():
     from aquifer_broker.config.broker_config import BrokerConfig
     from aquifer_broker.config.plugins import check_plugins
     from aquifer_broker.config.properties import load_broker_config
+    from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
 
 __all__ = ["main"]
 
@@ -82,6 +84,23 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--override", action="append", default=[], metavar="KEY=VALUE", help="override a property"
     )
+    for flag, key, metavar, text in (
+        (
+            "--read-replica-of",
+            READ_REPLICA_OF,
+            "CLUSTER",
+            f"serve the tiered topics of the cluster with this id, read-only; or {ONLY_CLUSTER}",
+        ),
+        ("--topics", REPLICA_TOPICS, "REGEX", "the topics of a read replica; default: all"),
+    ):
+        parser.add_argument(
+            flag,
+            action="append",
+            dest="override",
+            type=f"{key}={{}}".format,
+            metavar=metavar,
+            help=text,
+        )
     parser.add_argument("--version", action="version", version=f"{_NAME} {__version__}")
     return parser
 

@@ -42,6 +42,8 @@ def up(data_dir: Path, backends: Backends, options: Options) -> int:
         "--brokers": options.brokers,
         "--coordinators": options.coordinators,
         "--stateless": options.stateless,
+        "--read-replica": options.read_replica,
+        "--replica-topics": options.replica_topics,
         "--secure": options.secure,
         "--otlp": options.otlp,
         "--port-offset": options.port_offset,

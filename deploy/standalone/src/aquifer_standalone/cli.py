@@ -164,6 +164,19 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
         help="run stateless brokers, which serve only coordinated topics (default: the folder's, or no)",
     )
     parser.add_argument(
+        "--read-replica",
+        type=_count,
+        nargs="?",
+        const=1,
+        metavar="N",
+        help="also run a read replica, with 1 or N brokers; 0 for none (default: the folder's, or 0)",
+    )
+    parser.add_argument(
+        "--replica-topics",
+        metavar="REGEX",
+        help="the topics that it serves (default: the folder's, or all)",
+    )
+    parser.add_argument(
         "--secure",
         action="store_true",
         default=None,

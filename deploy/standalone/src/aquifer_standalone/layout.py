@@ -31,6 +31,8 @@ class Options:
     otlp: str | None = None
     port_offset: int | None = None
     console: bool | None = None
+    read_replica: int | None = None
+    replica_topics: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +48,8 @@ class Layout:
     otlp: str = ""
     console: bool = True
     metadata_topic: bool = False
+    read_replica: int = 0
+    replica_topics: str = ".*"
 
     @property
     def collector(self) -> str:
@@ -68,6 +72,8 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
         had = _derived(data_dir, had) | had
     given = {name: value for name, value in asdict(options).items() if value is not None}
     given.pop("secure", None)
+    if "replica_topics" in given and not (had | given).get("read_replica"):
+        raise InvalidConfigurationError("--replica-topics has no effect; also give --read-replica")
     if "brokers" in had and "brokers" in given:
         count = given.pop("brokers")
         return _with_running(Layout(**had | given), count, data_dir)

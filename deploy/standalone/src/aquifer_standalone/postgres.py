@@ -145,14 +145,18 @@ class EmbeddedPostgres:
     async def _ready(self) -> bool:
         if not await postgres_ready(self.dsn_of("postgres")):
             return False
+        await self.create_database(self.database)
+        return await postgres_ready(self.dsn)
+
+    async def create_database(self, name: str) -> None:
+        """Creates a database on the running server, unless it exists."""
         connection = await psycopg.AsyncConnection.connect(
             self.dsn_of("postgres"), autocommit=True, connect_timeout=2
         )
         async with connection:
             known = await connection.execute(
-                "SELECT 1 FROM pg_database WHERE datname = %s", (self.database,)
+                "SELECT 1 FROM pg_database WHERE datname = %s", (name,)
             )
             if await known.fetchone() is None:
-                statement = sql.SQL("CREATE DATABASE {}").format(sql.Identifier(self.database))
+                statement = sql.SQL("CREATE DATABASE {}").format(sql.Identifier(name))
                 await connection.execute(statement)
-        return await postgres_ready(self.dsn)

@@ -17,6 +17,7 @@ from aquifer_standalone.backends import Backends
 from aquifer_standalone.control import Message, serving_requests
 from aquifer_standalone.instructions import connection_instructions, restart_advice
 from aquifer_standalone.layout import Layout, Options, select_layout
+from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
 from aquifer_standalone.security.credentials import is_secure
 from aquifer_standalone.stack import STATELESS, Stack, StackSettings, stable_port
 from aquifer_standalone.trace_collector import TraceCollector
@@ -44,31 +45,44 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
         backends=backends,
         secure=options.secure or is_secure(data_dir),
     )
-    stack = Stack(settings)
+    stack, replica = Stack(settings), None
+    if layout.read_replica:
+        replica = ReadReplica(
+            stack,
+            ReplicaSettings(
+                brokers=layout.read_replica, topics=layout.replica_topics, console=layout.console
+            ),
+        )
 
     def on_ready() -> dict[str, Any]:
         backends.record(data_dir)
         layout.record(data_dir)
-        state = describe(stack)
+        state = describe(stack, replica)
         for line in connection_instructions(data_dir, state):
             print(line, flush=True)  # noqa: T201
         if layout.console:
             print(f"The console is at http://{stack.address('console')}", flush=True)  # noqa: T201
         return state
 
-    return await serve_until_signal(_running(stack, layout), data_dir / STATE_FILE, on_ready)
+    return await serve_until_signal(
+        _running(stack, layout, replica), data_dir / STATE_FILE, on_ready
+    )
 
 
 @asynccontextmanager
-async def _running(stack: Stack, layout: Layout) -> AsyncIterator[None]:
+async def _running(
+    stack: Stack, layout: Layout, replica: ReadReplica | None
+) -> AsyncIterator[None]:
     """The collector outlasts the stack, so that the last spans have a receiver."""
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
             await running.enter_async_context(TraceCollector(port))
         await running.enter_async_context(stack)
+        if replica is not None:
+            await replica.start()
         async with serving_requests(
-            stack.supervisor.data_dir, BrokerRequests(stack, layout).handle
+            stack.supervisor.data_dir, BrokerRequests(stack, layout, replica).handle
         ):
             yield
 
@@ -76,8 +90,9 @@ async def _running(stack: Stack, layout: Layout) -> AsyncIterator[None]:
 class BrokerRequests:
     """Adds, stops and starts the brokers of a running stack, and keeps its folder's files up to date."""
 
-    def __init__(self, stack: Stack, layout: Layout) -> None:
+    def __init__(self, stack: Stack, layout: Layout, replica: ReadReplica | None = None) -> None:
         self._stack = stack
+        self._replica = replica
         self._layout = layout
 
     async def handle(self, request: Message) -> Message:
@@ -100,7 +115,7 @@ class BrokerRequests:
             broker_overrides=overrides,
         )
         self._layout.record(stack.supervisor.data_dir)
-        _write(stack.supervisor.data_dir / STATE_FILE, describe(stack))
+        _write(stack.supervisor.data_dir / STATE_FILE, describe(stack, self._replica))
         return {"broker": number, "address": stack.address("broker", number - 1)}
 
     async def _switch(self, number: int, *, on: bool) -> None:
@@ -149,7 +164,7 @@ async def serve_until_signal(
     return 0
 
 
-def describe(stack: Stack) -> dict[str, Any]:
+def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]:
     """Running processes and their addresses, as plain data, with the options of `up` that describe them."""
     settings = stack.settings
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
@@ -162,17 +177,29 @@ def describe(stack: Stack) -> dict[str, Any]:
         **{f"broker_{number}": brokers[number] for number in sorted(brokers)},
         **{name: stack.address(name) for name in parts if stack.runs(name)},
         **({"collector": settings.otlp_endpoint} if settings.console_shows_traces else {}),
+        **({} if replica is None else _replica_addresses(replica)),
         "logs": str(stack.supervisor.data_dir / "logs"),
         **({"credentials": str(stack.credentials.folder)} if stack.credentials else {}),
         "options": {
             "--brokers": len(stack.brokers),
             "--coordinators": settings.coordinators,
             "--stateless": is_true(settings.broker, "broker.stateless"),
+            "--read-replica": replica.settings.brokers if replica else 0,
+            "--replica-topics": replica.settings.topics if replica else None,
             "--secure": settings.secure,
             "--otlp": None if settings.console_shows_traces else settings.otlp_endpoint,
             "--port-offset": settings.port_offset,
             "--no-console": not settings.console,
         },
+    }
+
+
+def _replica_addresses(replica: ReadReplica) -> dict[str, str]:
+    console = {"replica_console": f"http://{replica.console}"} if replica.console else {}
+    return {
+        "replica_bootstrap_servers": replica.bootstrap,
+        "replica_metadata": replica.metadata,
+        **console,
     }
 
 

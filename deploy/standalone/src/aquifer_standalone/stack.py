@@ -58,7 +58,11 @@ _FIRST_PORTS: Final = {
     "coordinator": 7800,
     "console": 7900,
     "collector": 7901,
+    "replica-metadata": 7250,
+    "replica-internal": 7750,
+    "replica-console": 7910,
     "broker": 9092,
+    "replica": 9292,
 }
 """Where everything listens when ports are fixed; several processes of a kind count up from theirs."""
 MAX_PORT_OFFSET: Final = 50_000
@@ -221,7 +225,7 @@ class Stack:
             PreconditionError: the stack is not running, or has no manager.
             ProcessFailedError: the broker did not become ready.
         """
-        if not self.runs("manager"):
+        if not self.runs("broker"):
             raise PreconditionError("a stack without brokers has no manager; start with brokers=1")
         number = len(self._ports["broker"])
         self._hold_broker_ports(number)
@@ -230,6 +234,14 @@ class Stack:
         self._brokers.add(number + 1)
         self._write_client_files()
         return number + 1
+
+    async def start_manager(self) -> None:
+        """Starts the manager of a stack without broker nodes. Idempotent."""
+        if not self.runs("manager"):
+            self._ports["manager"] = held_ports(self.settings, "manager", 1)
+            await self.supervisor.add(
+                self.service_spec("manager", ("metadata", "storage"), self._manager_environment())
+            )
 
     async def remove_broker(self, broker_id: int, *, kill: bool = False) -> None:
         """Stops `broker-N` for good, with SIGKILL if `kill`, and deletes its `log_dir`. No replica is moved away first."""
@@ -312,7 +324,7 @@ class Stack:
     def _hold_broker_ports(self, number: int) -> None:
         """Holds all of them or none, so that the lists of ports stay aligned."""
         held = {
-            name: _held(self.settings, name, 1, after=number)
+            name: held_ports(self.settings, name, 1, after=number)
             for name in filter(self.runs, _BROKER_LISTENERS)
         }
         for name, ports in held.items():
@@ -370,22 +382,22 @@ class Stack:
                 for server in (self._postgres, self._s3)
                 if server is not None
             ),
-            self._service_spec("metadata", ("postgres",), self._metadata_environment()),
+            self.service_spec("metadata", ("postgres",), self._metadata_environment()),
             *([self._emulator.spec()] if self._emulator else []),
-            self._service_spec(
+            self.service_spec(
                 "storage", ("s3", "emulator", "metadata"), self._storage_environment()
             ),
         ]
         if self.settings.brokers:
             needs = ("metadata", "storage")
-            specs.append(self._service_spec("manager", needs, self._manager_environment()))
+            specs.append(self.service_spec("manager", needs, self._manager_environment()))
             specs += [
-                self._service_spec("coordinator", needs, self._coordinator_environment(each), each)
+                self.service_spec("coordinator", needs, self._coordinator_environment(each), each)
                 for each in range(self.settings.coordinators)
             ]
             specs += [self._broker_spec(each - 1) for each in self.brokers]
         if self.settings.console:
-            specs.append(self._console_spec())
+            specs.append(self.console_spec(self._ports["console"][0]))
         if self.kafka is not None:
             specs += self.kafka.specs(depends_on=("metadata", "storage"))
         return specs
@@ -395,15 +407,18 @@ class Stack:
             return None
         return KafkaCluster(self.on_these_services(self.settings.kafka), self._root)
 
-    def _service_spec(
+    def service_spec(
         self,
         name: str,
         depends_on: tuple[str, ...],
         environment: Mapping[str, str],
         number: int = 0,
+        *,
+        port: LoopbackPort | None = None,
     ) -> ProcessSpec:
-        prefix = f"AQUIFER_{name.upper()}_"
-        address = self.address(name, number)
+        """A process of a service, with this stack's credentials and telemetry, at its own port or another."""
+        prefix, port = f"AQUIFER_{name.upper()}_", port or self._ports[name][number]
+        address = f"{LOOPBACK}:{port.number}"
         own = {f"{prefix}GRPC__LISTEN": address}
         tls = None
         if self.credentials:
@@ -418,13 +433,12 @@ class Stack:
             cwd=self._root,
             readiness=lambda: grpc_serving(address, tls=tls),
             depends_on=tuple(filter(self.runs, depends_on)),
-            ports=(self._ports[name][number],),
+            ports=(port,),
             stop_grace_s=_STOP_GRACE_S,
         )
 
-    def _console_spec(self) -> ProcessSpec:
+    def console_spec(self, port: LoopbackPort) -> ProcessSpec:
         """Sets every variable that names a cluster, because the shell's may be those of another."""
-        port = self._ports["console"][0]
         no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),
@@ -443,7 +457,7 @@ class Stack:
                 "aquifer_admin",
                 "console",
                 "--listen",
-                self.address("console"),
+                f"{LOOPBACK}:{port.number}",
             ),
             env=environment,
             cwd=self._root,
@@ -478,12 +492,15 @@ class Stack:
 
     def _manager_environment(self) -> dict[str, str]:
         topic = {"AQUIFER_MANAGER_METADATA__CLASS_NAME": TOPIC_MANAGER}
+        # Without broker nodes it deletes nothing, and so has no failure to report.
+        failures = (self.bootstrap or self.address("broker")) if self.runs("broker") else None
         return {
             "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self.address("storage"),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
-            "AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": self.bootstrap
-            or self.address("broker"),
+            **(
+                {"AQUIFER_MANAGER_DELETION_FAILURE_BOOTSTRAP_SERVERS": failures} if failures else {}
+            ),
             **(topic if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }
@@ -574,10 +591,13 @@ def _ports(settings: StackSettings) -> dict[str, list[LoopbackPort]]:
         "broker": settings.brokers,
         "console": int(settings.console),
     }
-    return {name: _held(settings, name, count) for name, count in counts.items()}
+    return {name: held_ports(settings, name, count) for name, count in counts.items()}
 
 
-def _held(settings: StackSettings, name: str, count: int, *, after: int = 0) -> list[LoopbackPort]:
+def held_ports(
+    settings: StackSettings, name: str, count: int, *, after: int = 0
+) -> list[LoopbackPort]:
+    """Ports for processes of a part: its stable ones, or free ones."""
     if settings.stable_ports:
         return fixed_ports(stable_port(name, settings.port_offset) + after, count)
     return hold_ports(count)

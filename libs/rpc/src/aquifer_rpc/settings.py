@@ -111,6 +111,10 @@ class GrpcServerSettings(Group):
     """Maximum connections per address and process, and at most half of the limit of open files; the excess is closed."""
     max_concurrent_rpcs: PositiveInt | None = None
     """Maximum concurrent RPCs; the excess fails with RESOURCE_EXHAUSTED. Unset: no limit."""
+    replica_max_rpcs: PositiveInt = 32
+    """Maximum concurrent RPCs of all read replicas; the excess waits."""
+    replica_max_bytes_per_second: PositiveInt = 256 * MEBIBYTE
+    """Rate at which streams, and so records, are sent to all read replicas."""
     reuse_port: bool = False
     """Lets several processes listen on one port."""
     reflection: bool = True

@@ -27,6 +27,10 @@ from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import (
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
     add_MetadataTopicServiceServicer_to_server,
 )
+from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
+    add_ReadReplicaServiceServicer_to_server,
+    add_ReplicaSourceServiceServicer_to_server,
+)
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     add_RemoteLogMetadataServiceServicer_to_server,
 )
@@ -76,6 +80,8 @@ from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
+from aquifer_metadata.adapters.postgres.read_replica.source import SqlReplicaSource
+from aquifer_metadata.adapters.postgres.read_replica.store import SqlReplicaStore
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -104,6 +110,10 @@ from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
 from aquifer_metadata.servicer.journal_servicer import JournalServicer
 from aquifer_metadata.servicer.kafka_cluster_servicer import KafkaClusterServicer
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
+from aquifer_metadata.servicer.read_replica_servicer import (
+    ReadReplicaServicer,
+    ReplicaSourceServicer,
+)
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.segment_replacement_servicer import SegmentReplacementServicer
@@ -223,8 +233,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager)
         )
-        kafka = KafkaClusterServicer(SqlKafkaClusters(database))
-        server.add(add_KafkaClusterServiceServicer_to_server, kafka)
+        kafka = _serve_other_clusters(server, database, signal)
         await stack.enter_async_context(
             SupervisedLoop("Kafka health", KafkaGauges(kafka.brokers).record, interval_s=10.0)
         )
@@ -326,6 +335,18 @@ def _serve_conversions(
     servicer = ConversionServicer(SqlConversionStore(database), loop.wake)
     server.add(add_ConversionServiceServicer_to_server, servicer)
     return loop
+
+
+def _serve_other_clusters(
+    server: GrpcServer, database: Database, signal: ChangeSignal
+) -> KafkaClusterServicer:
+    """Apache Kafka and read replicas."""
+    source, own = SqlReplicaSource(database), SqlReplicaStore(database, signal)
+    server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
+    server.add(add_ReadReplicaServiceServicer_to_server, ReadReplicaServicer(own))
+    kafka = KafkaClusterServicer(SqlKafkaClusters(database))
+    server.add(add_KafkaClusterServiceServicer_to_server, kafka)
+    return kafka
 
 
 def _history_loops(

@@ -23,6 +23,7 @@ from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
 
 if TYPE_CHECKING:
+    from aquifer_broker.app.read_replica import ReadReplica
     from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
 
 
@@ -36,6 +37,7 @@ class Components:
     withdrawal: Withdrawal | None
     metadata_topic: "MetadataTopicKeeper | None"
     broker_log_address: str
+    read_replica: "ReadReplica | None" = None
 
 
 async def start_components(
@@ -54,12 +56,18 @@ async def start_components(
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)
-    remote = diskless = withdrawal = None
-    if plugins is not None:
+    remote = diskless = withdrawal = replica = remote_log = None
+    if plugins is not None and base.config.read_replica_of:
+        from aquifer_broker.app.read_replica import start_read_replica  # noqa: PLC0415
+
+        replica = await start_read_replica(starting, base, plugins, dynamic)
+        remote_log = replica.remote_log
+    elif plugins is not None:
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
         remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
+        remote_log = remote.tiering.remote_log
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,
@@ -110,11 +118,12 @@ async def start_components(
         identity=identity,
         peers=peers,
         replication=replication,
-        remote=remote.tiering.remote_log if remote else None,
+        remote=remote_log,
         wal=diskless.writer if diskless else None,
         coordinated_wal=diskless.coordinated_writer if diskless else None,
         windows=diskless.windows if diskless else None,
         hot=hot,
+        source_cluster_id=replica.source_cluster_id if replica else None,
     )
     return Components(
         services=services,
@@ -123,4 +132,5 @@ async def start_components(
         withdrawal=withdrawal,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=remote.tiering.broker_log_address if remote else "",
+        read_replica=replica,
     )

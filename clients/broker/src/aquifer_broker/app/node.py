@@ -11,6 +11,7 @@ import structlog
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     COMPACTION_FEATURE,
     CONVERSION_FEATURE,
@@ -20,7 +21,6 @@ from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
 )
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
@@ -62,6 +62,7 @@ from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.replication.departure import DEPARTURE_FEATURE
+from aquifer_broker.replication.hosted_partitions import opens_on_demand
 from aquifer_broker.security.components import Security
 
 logger = structlog.get_logger(__name__)
@@ -211,10 +212,11 @@ class BrokerNode:
             )
         )
         await claim.release()
-        for loop in (*parts.election_loops(base), services.producer_ids.loop):
+        election_loops = () if components.read_replica else parts.election_loops(base)
+        for loop in (*election_loops, services.producer_ids.loop):
             await enter(loop)
         await self._step_aside_when_unfit(starting, components, lease)
-        await self._await_registration(lease, components)
+        await self._await_registration(starting, lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
         starting.push_async_callback(components.departure.wait, self.hurry)
@@ -271,7 +273,7 @@ class BrokerNode:
 
         def handed_over() -> bool:
             return self.view.broker_epoch < 0 or not any(
-                len(info.isr) > 1 or is_coordinated(topic.configs)
+                len(info.isr) > 1 or opens_on_demand(topic)
                 for topic, info in self.view.partitions()
                 if info.leader == self.config.node_id
             )
@@ -329,7 +331,9 @@ class BrokerNode:
         self.hurry.set()
         self.stopping.set()
 
-    async def _await_registration(self, lease: BrokerLease, components: Components) -> None:
+    async def _await_registration(
+        self, starting: AsyncExitStack, lease: BrokerLease, components: Components
+    ) -> None:
         """Wait until this broker is in its own view, so that Metadata responses include it."""
 
         def visible() -> bool:
@@ -341,6 +345,8 @@ class BrokerNode:
         if components.metadata_topic is not None:
             await components.metadata_topic.create()
             self._serving.set()  # tiered logs wait for lookups in a topic that this broker may lead
+        if components.read_replica is not None:
+            await components.read_replica.follow_topics(starting)
         await components.services.partitions.wait_settled(_REGISTRATION_WAIT_S)
         self._serving.set()
 
@@ -392,6 +398,8 @@ class BrokerNode:
                     if components.services.coordinated_wal
                     else ()
                 ),
+                # Its partitions have homes too.
+                *((READ_REPLICA_FEATURE, COORDINATED_FEATURE) if components.read_replica else ()),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),

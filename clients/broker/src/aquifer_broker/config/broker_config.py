@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, Self, TypeVar
 
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
@@ -22,6 +23,7 @@ from aquifer_broker.config.listeners import (
     parse_listeners,
     parse_protocol_map,
 )
+from aquifer_broker.config.read_replica import with_replica_settings
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
@@ -98,6 +100,7 @@ class BrokerConfig:
     fallbacks: Mapping[str, str] = field(default_factory=dict)
     connection_limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     is_stateless: Annotated[bool, STATELESS] = False
+    read_replica_of: Annotated[str | None, READ_REPLICA_OF] = None
 
     @classmethod
     def parse(cls, properties: Mapping[str, str]) -> Self:
@@ -106,7 +109,7 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: the text names key, value and remedy.
         """
-        given = properties
+        given = with_replica_settings(properties)
         properties, fallbacks = with_fallbacks(given)
         values = parse_all(BROKER_DEFINITIONS, properties) | derived_diskless_values(properties)
         check_stateless(values, properties)

@@ -21,6 +21,18 @@ SUITE_DEFINITIONS: Final = (
         "host:port of each manager replica. Required for tiered storage.",
     ),
     define(
+        "aquifer.read.replica.of",
+        _S,
+        None,
+        "Makes this a stateless, read-only broker for the tiered topics of the cluster with this id; `auto` takes the only one that uses `remote.log.metadata.endpoints`.",
+    ),
+    define(
+        "aquifer.read.replica.topics",
+        _S,
+        ".*",
+        "Regular expression for the whole names of the topics that a read replica serves.",
+    ),
+    define(
         "aquifer.broker.log.service.listener",
         _S,
         "127.0.0.1:0",

@@ -66,6 +66,7 @@ from aquifer_broker.handlers.metadata import (
     MetadataHandler,
 )
 from aquifer_broker.handlers.produce.handler import ProduceHandler
+from aquifer_broker.handlers.read_only import refusals
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.share.fetch import ShareHandlers
 from aquifer_broker.handlers.share.offsets import ShareOffsetsHandlers
@@ -94,9 +95,11 @@ from aquifer_broker.protocol.versions import ApiKey
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
     """One handler for every API of the version table, each behind its authorization rule."""
     sessions = SessionCache(services)
+    unguarded = _handlers(services, creation, sessions)
+    if services.source_cluster_id is not None:
+        unguarded |= refusals(services.source_cluster_id)
     handlers = {
-        api_key: authorized(services, api_key, handler)
-        for api_key, handler in _handlers(services, creation, sessions).items()
+        api_key: authorized(services, api_key, handler) for api_key, handler in unguarded.items()
     }
     # Outside the rules, so that denied requests are delayed too.
     return {

@@ -49,7 +49,10 @@ def name_or_id(requested: object) -> TopicKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerServices:
-    """What handlers use, built once all of it runs; `remote` and `wal` are None when tiering is disabled."""
+    """What handlers use, built once all of it runs; `remote` and `wal` are None when tiering is disabled.
+
+    Only a read replica has a `source_cluster_id`.
+    """
 
     current_config: Callable[[], BrokerConfig]
     clock: Clock
@@ -72,6 +75,7 @@ class BrokerServices:
     coordinated_wal: WalWriter | None = None
     windows: ProducerWindows | None = None
     hot: HotTraffic
+    source_cluster_id: str | None = None
 
     @property
     def config(self) -> BrokerConfig:

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 import structlog
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config.conversion import is_sealed
 from aquifer_core.config.topic import is_coordinated
@@ -21,10 +22,12 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.tail.remote_only import RemoteOnlyLog
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
+from aquifer_broker.replication.read_only import ReadOnlyPartition
 from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
@@ -58,7 +61,7 @@ class HostedPartitions:
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
-        catch_up_copies: Set if this broker can reach batch coordinators.
+        catch_up_copies: Set if this broker can reach batch coordinators, or is a read replica's.
     """
 
     def __init__(
@@ -193,10 +196,11 @@ class HostedPartitions:
         wanted: set[TopicIdPartition] = set()
         for name, numbers in topics:
             topic = self._view.topic(name)
-            if topic is not None and is_coordinated(topic.configs):
-                wanted.update(topic.id_of(each) for each in set(numbers) if topic.partition(each))
-        for each in wanted:
-            self._demand(each)
+            if topic is not None and opens_on_demand(topic):
+                named = [topic.id_of(each) for each in set(numbers) if topic.partition(each)]
+                wanted.update(named)
+                for each in named if is_coordinated(topic.configs) else ():
+                    self._demand(each)
         behind = await self.catch_up_copies(wanted) if wanted else ()
         return {(each.topic, each.partition) for each in behind}
 
@@ -206,7 +210,7 @@ class HostedPartitions:
             topic.id_of(each.partition)
             for topic in self._view.topics.values()
             for each in topic.partitions
-            if self._node_id in each.replicas and not is_coordinated(topic.configs)
+            if self._node_id in each.replicas and not opens_on_demand(topic)
         ]
         self._known_at_start = frozenset(known)
         await self._logs.delete_strays(known)
@@ -249,6 +253,15 @@ class HostedPartitions:
             self._applied.pop(tip, None)
             self._dirty[tip.topic] = None
             self.loop.wake()
+
+    def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
+        """Adds an inactive partition of a read replica, until `discard_copy`; None if its topic is gone."""
+        tip = log.topic_id_partition
+        if (info := self._current(tip)) is None:
+            return None
+        hosted = ReadOnlyPartition(log, info, self._context)
+        self._hosted[tip.topic, tip.partition] = hosted
+        return hosted
 
     def reconsider(self, hosted: Partition) -> None:
         """Call when a coordinated partition's copy has caught up, so that it starts to serve or to lead."""
@@ -409,7 +422,8 @@ class HostedPartitions:
         self, names: Iterable[str]
     ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
         for name in names:
-            if (topic := self._view.topic(name)) is not None:
+            topic = self._view.topic(name)
+            if topic is not None and not is_replica_topic(topic.configs):
                 config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
                 self._logs.update_topic_config(name, config)
                 for each in topic.partitions:
@@ -556,6 +570,11 @@ class HostedPartitions:
         del self._hosted[key]
         hosted.close()
         return True
+
+
+def opens_on_demand(topic: TopicInfo) -> bool:
+    """Whether a broker may lack a partition of the topic until `catch_up` asks for it."""
+    return is_coordinated(topic.configs) or is_replica_topic(topic.configs)
 
 
 def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:

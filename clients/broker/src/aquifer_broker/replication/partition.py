@@ -45,14 +45,17 @@ class PartitionContext:
 
 
 class Partition(ABC):
-    """A log with this broker's role: a `Replica`, or a `CoordinatedPartition`.
+    """A log with this broker's role: a `Replica`, a `CoordinatedPartition` or a `ReadOnlyPartition`.
 
     It outlives leader epochs, so a caller that awaits must compare `leader_epoch` afterwards. It has no sockets, files,
     tasks or timers: events come in through its methods and go out through the context.
 
     Attributes:
         was_read: A consumer has asked for it since this was last cleared.
+        writes_batches: New batches carry `leader_epoch`. False in a read replica.
     """
+
+    writes_batches = True
 
     def __init__(
         self, log: Log, info: PartitionInfo, context: PartitionContext, waiters: LogWaiters

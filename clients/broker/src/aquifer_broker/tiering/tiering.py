@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated
 
 from aquifer.broker.v1.broker_log_service_pb2_grpc import add_BrokerLogServiceServicer_to_server
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
@@ -31,21 +31,12 @@ from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
+from aquifer_broker.tiering.reads.assembly import RemoteReading
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
-from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, FetchPath, ManagerFetchPath
-from aquifer_broker.tiering.reads.outcomes import SegmentOutcomes
-from aquifer_broker.tiering.reads.purgatory import RemoteReads
-from aquifer_broker.tiering.reads.rate_limit import RateLimitedFetchPath
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
-from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
-
-_READ_DEADLINE_S: Final = 30.0
-# Longer than a slow store's read, shorter than client timeouts. The read continues, and the next fetch gets its result.
-_STALLED_AFTER_S: Final = 5.0
-_READ_BUDGET_BYTES: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,12 +45,9 @@ class TieringSettings:
 
     listener: Annotated[str, "aquifer.broker.log.service.listener"]
     advertised: Annotated[str | None, "aquifer.broker.log.service.advertised"]
-    fetch_path: Annotated[str, "aquifer.remote.fetch.path"]
     max_reads: Annotated[int, "remote.log.reader.max.pending.tasks"]
-    read_ahead_bytes: Annotated[int, "aquifer.remote.fetch.read.ahead.bytes"]
     max_loop_delay_ms: Annotated[int, "aquifer.remote.fetch.max.loop.delay.ms"]
     copy_bytes_per_s: Annotated[int, "remote.log.manager.copy.max.bytes.per.second"]
-    fetch_bytes_per_s: Annotated[int, "remote.log.manager.fetch.max.bytes.per.second"]
 
 
 class TieringComponents:
@@ -124,7 +112,7 @@ class TieringComponents:
         self._running = AsyncExitStack()
         self._server: GrpcServer | None = None
         self._announcer: Announcer | None = None
-        self._limited_path: RateLimitedFetchPath | None = None
+        self._reading: RemoteReading | None = None
 
     @property
     def registered(self) -> bool:
@@ -144,9 +132,9 @@ class TieringComponents:
         """Applies the dynamic settings: the rate limits of copies and remote reads."""
         settings = config.read(TieringSettings)
         self.log_usages.reconfigure(config.read(DisklessSettings))
-        if self._announcer is not None and self._limited_path is not None:
+        if self._announcer is not None and self._reading is not None:
             self._announcer.limit_copies(_limit(settings.copy_bytes_per_s))
-            self._limited_path.set_rate(_limit(settings.fetch_bytes_per_s))
+            self._reading.reconfigure(config)
 
     async def __aenter__(self) -> "TieringComponents":
         """Starts.
@@ -184,21 +172,10 @@ class TieringComponents:
             incarnation=KafkaUuid.random(),
             uses_metadata_topic=metadata.uses_metadata_topic,
         )
-        stalls = StallDetector(_STALLED_AFTER_S)
         backpressure = await self._start_backpressure(starting)
-        path = self._limited_path = RateLimitedFetchPath(
-            WatchedFetchPath(self._fetch_path(manager, storage), stalls)
+        reading = self._reading = RemoteReading(
+            starting, config, manager, storage, metadata, backpressure=backpressure
         )
-        reads = RemoteReads(
-            path,
-            max_reads=self._settings.max_reads,
-            budget_bytes=_READ_BUDGET_BYTES,
-            deadline_s=_READ_DEADLINE_S,
-            read_ahead_bytes=self._settings.read_ahead_bytes,
-            backpressure=backpressure,
-            allows_read_ahead=path.allows_read_ahead,
-        )
-        starting.push_async_callback(reads.close)
         roles = HostedRoles(self._partitions)
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(subscription_loop(metadata, self._tiered_partitions))
@@ -210,11 +187,7 @@ class TieringComponents:
             hosted=roles.roles,
             delete_when_stopped=roles.lost_tiering_with_deletion,
         )
-        outcomes = SegmentOutcomes(metadata, storage)
-        starting.push_async_callback(outcomes.close)
-        self.remote_log = TieredRemoteLog(
-            manager, reads, announcer, stalls, metadata, outcomes=outcomes
-        )
+        self.remote_log = reading.remote_log(announcer)
         self.reconfigure(config)
         await starting.enter_async_context(announcer.loop)
         self._listen(announcer)
@@ -244,11 +217,6 @@ class TieringComponents:
         )
         await starting.enter_async_context(self.backpressure.loop)
         return self.backpressure
-
-    def _fetch_path(self, manager: ManagerClient, storage: RemoteStorageManager) -> FetchPath:
-        if self._settings.fetch_path == "direct":
-            return DirectFetchPath(manager, storage)
-        return ManagerFetchPath(manager)
 
     def _broker_log_server(self) -> GrpcServer:
         settings = server_settings(self._config.values, self._settings.listener)

@@ -21,11 +21,12 @@ from aquifer_standalone.kept_text import kept_text, replace_private, write_priva
 from aquifer_standalone.security import certificates
 
 _FOLDER: Final = "security"
-_SERVERS: Final = ("storage", "metadata", "manager", "coordinator", "broker")
+_SERVERS: Final = ("storage", "metadata", "manager", "coordinator", "broker", "replica")
 _PROCESS_ROLES: Final = {
     "broker": Role.BROKER,
     "coordinator": Role.COORDINATOR,
     "manager": Role.MANAGER,
+    "replica": Role.REPLICA,
     "storage": Role.MANAGER,
 }
 _ADMIN: Final = "admin"
@@ -53,16 +54,28 @@ class Credentials:
         self.plugin_file = self.folder / "plugin.properties"
 
     def admit_coordinator(self) -> None:
-        """Adds the coordinator to an identities file from before that role.
+        """Adds the coordinator to an identities file from before that role."""
+        self._admit(Role.COORDINATOR)
 
-        It is added once, with its certificate, so lines that are removed later stay removed.
-        """
-        if (self.folder / "coordinator.pem").exists():
+    def admit_replica(self) -> None:
+        """Adds read replicas to an identities file from before that role."""
+        self._admit(Role.REPLICA)
+
+    @property
+    def replica_identities_file(self) -> Path:
+        """Of a read replica's own metadata service, where its brokers are brokers."""
+        people = [*self._lines_of(Role.OPERATOR), *self._lines_of(Role.VIEWER)]
+        lines = [f"replica {Role.BROKER} cert:replica", *people]
+        return self._file("replica.identities", lambda: "\n".join(lines))
+
+    def _admit(self, role: Role) -> None:
+        """A role is added once, with its certificate, so lines that are removed later stay removed."""
+        if (self.folder / f"{role}.pem").exists():
             return
-        if Identities.read(self.identities_file).by_certificate(["coordinator"]) is None:
-            lines = [kept_text(self.identities_file, str), *self._lines_of(Role.COORDINATOR)]
+        if Identities.read(self.identities_file).by_certificate([role]) is None:
+            lines = [kept_text(self.identities_file, str), *self._lines_of(role)]
             replace_private(self.identities_file, "\n".join(lines) + "\n")
-        self.pem_file("coordinator")
+        self.pem_file(role.value)
 
     def pem_file(self, name: str) -> Path:
         """The key and certificate with this common name."""
@@ -161,23 +174,25 @@ class Credentials:
         kinds = ("SIGNING", "SIGNING_READ", "FILER_SIGNING", "FILER_SIGNING_READ")
         return {f"WEED_JWT_{kind}_KEY": _secret() for kind in kinds}
 
-    def broker_properties(self, client_address: str, internal_address: str) -> dict[str, str]:
-        """Properties of a broker: SASL for clients, mutual TLS for other brokers."""
+    def broker_properties(
+        self, client_address: str, internal_address: str, *, name: str = "broker"
+    ) -> dict[str, str]:
+        """Properties of a broker with the certificate `name`: SASL for clients, mutual TLS for other brokers."""
         listeners = f"CLIENT://{client_address},INTERNAL://{internal_address}"
-        return _prefixed("aquifer.", self._tls("broker")) | {
+        return _prefixed("aquifer.", self._tls(name)) | {
             "aquifer.auth.identities.file": str(self.identities_file),
             "listeners": listeners,
             "advertised.listeners": listeners,
             "listener.security.protocol.map": "CLIENT:SASL_SSL,INTERNAL:SSL",
             "inter.broker.listener.name": "INTERNAL",
             "listener.name.internal.ssl.client.auth": "required",
-            "ssl.keystore.location": str(self.pem_file("broker")),
+            "ssl.keystore.location": str(self.pem_file(name)),
             "ssl.truststore.location": str(self.ca_file),
             "ssl.principal.mapping.rules": "RULE:^CN=([^,]+)$/$1/,DEFAULT",
             "sasl.enabled.mechanisms": "SCRAM-SHA-512,SCRAM-SHA-256,PLAIN",
             "aquifer.sasl.users.file": str(self.users_file),
             "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-            "super.users": f"User:broker;User:manager;User:{_ADMIN}",
+            "super.users": f"User:{name};User:manager;User:{_ADMIN}",
         }
 
     def _tls(self, name: str) -> dict[str, str]:

@@ -103,7 +103,7 @@ class ZonedStack(Stack):
     def _storage_spec(self, number: int) -> ProcessSpec:
         environment = self._storage_environment()
         environment["AQUIFER_STORAGE_S3__ENDPOINT"] = self.store_links[number].address
-        return self._service_spec("storage", ("s3",), environment, number)
+        return self.service_spec("storage", ("s3",), environment, number)
 
     def _broker_spec(self, number: int) -> ProcessSpec:
         spec = super()._broker_spec(number)

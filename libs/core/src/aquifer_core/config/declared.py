@@ -8,6 +8,7 @@ only what users have set: they would otherwise try to delete the rest forever.
 from collections.abc import Container, Mapping
 from typing import Final
 
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.topic import (
@@ -40,7 +41,7 @@ _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
 
 INTERNAL_KEYS: Final = frozenset(
-    {CONVERSION, DISKLESS_USED, *_MARKERS.values(), *_IMPLIED_MARKERS.values()}
+    {CONVERSION, DISKLESS_USED, READ_REPLICA_OF, *_MARKERS.values(), *_IMPLIED_MARKERS.values()}
 )
 """Keys with which the cluster keeps its own records among a topic's configs."""
 

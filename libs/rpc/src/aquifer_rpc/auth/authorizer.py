@@ -113,6 +113,11 @@ class CallAccess:
         """Whether the caller may only look."""
         return self._principal is not None and self._principal.role is Role.VIEWER
 
+    @property
+    def is_replica(self) -> bool:
+        """Whether the caller's credential is that of a read replica."""
+        return self._principal is not None and self._principal.role is Role.REPLICA
+
     def visible(self, response: Any) -> Any:
         """The part of a response that the caller may read."""
         redact, authorizer = self.rule.redact, self._authorizer

@@ -29,6 +29,7 @@ class Role(StrEnum):
     MANAGER = "manager"
     OPERATOR = "operator"
     VIEWER = "viewer"
+    REPLICA = "replica"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -41,8 +41,9 @@ _MANAGER: Final = frozenset({Role.MANAGER})
 _OPERATOR: Final = frozenset({Role.OPERATOR})
 _VIEWER: Final = frozenset({Role.VIEWER})
 _ALL: Final = frozenset(Role)
-_ANY: Final = _ALL - _COORDINATOR
-"""The roles that may inspect the cluster. A coordinator needs little beyond its journal, so rules name it."""
+_REPLICA: Final = frozenset({Role.REPLICA})
+_ANY: Final = _ALL - _COORDINATOR - _REPLICA
+"""The roles that may inspect the cluster. Coordinators and read replicas need little, so rules name them."""
 
 _SERVICES: Final = {
     "grpc.health.v1.Health": {
@@ -56,8 +57,8 @@ _SERVICES: Final = {
     "aquifer.storage.v1.RemoteStorageService": {
         "CopyLogSegmentData": Rule(_BROKER | _MANAGER),
         "FetchLogSegment": Rule(_BROKER | _MANAGER | _OPERATOR),
-        "FetchRecords": Rule(_BROKER | _MANAGER | _OPERATOR),
-        "FetchIndex": Rule(_BROKER | _MANAGER | _OPERATOR),
+        "FetchRecords": Rule(_BROKER | _MANAGER | _OPERATOR | _REPLICA),
+        "FetchIndex": Rule(_BROKER | _MANAGER | _OPERATOR | _REPLICA),
         "DeleteLogSegmentData": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "DescribeSegment": Rule(_ANY),
         "VerifySegment": Rule(_MANAGER | _OPERATOR),
@@ -87,11 +88,11 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "UpdateRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
-        "GetRemoteLogSegmentMetadata": Rule(_ANY),
+        "GetRemoteLogSegmentMetadata": Rule(_ANY | _REPLICA),
         "GetHighestOffsetForEpoch": Rule(_ANY),
         "PutRemotePartitionDeleteMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "ListPartitionDeletions": Rule(_ANY),
-        "ListRemoteLogSegments": Rule(_ANY),
+        "ListRemoteLogSegments": Rule(_ANY | _REPLICA),
         "GetRemoteLogSize": Rule(_ANY),
         "GetNextSegmentWithTxnIndex": Rule(_ANY),
         "GetSegmentRun": Rule(_ANY),
@@ -99,7 +100,7 @@ _SERVICES: Final = {
         "OnPartitionLeadershipChanges": Rule(_BROKER | _MANAGER),
         "OnStopPartitions": Rule(_BROKER | _MANAGER),
         "IsReady": Rule(_BROKER | _MANAGER),
-        "GetEarliestLogOffset": Rule(_ANY),
+        "GetEarliestLogOffset": Rule(_ANY | _REPLICA),
         "UpdateEarliestLogOffset": Rule(_MANAGER | _OPERATOR, audited=True),
         "ListRetentionCandidates": Rule(_ANY),
         "SummarizePartitions": Rule(_ANY),
@@ -127,7 +128,7 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.KafkaClusterService": {
         "ReportKafkaBroker": Rule(_BROKER),
         "ClaimKafkaTopics": Rule(_BROKER),
-        "ListKafkaBrokers": Rule(_ANY),
+        "ListKafkaBrokers": Rule(_ANY | _REPLICA),
         "ListKafkaTopics": Rule(_ANY),
         "ForgetKafkaBrokers": Rule(_OPERATOR, audited=True),
     },
@@ -256,12 +257,12 @@ _SERVICES: Final = {
         "OnLeadershipChange": Rule(_BROKER),
         "OnTopicConfigChange": Rule(_BROKER),
         "StopPartitions": Rule(_BROKER, audited=True),
-        "Fetch": Rule(_BROKER | _OPERATOR),
-        "PlanFetch": Rule(_BROKER | _OPERATOR),
-        "FindOffsetForTimestamp": Rule(_BROKER | _OPERATOR | _VIEWER),
+        "Fetch": Rule(_BROKER | _OPERATOR | _REPLICA),
+        "PlanFetch": Rule(_BROKER | _OPERATOR | _REPLICA),
+        "FindOffsetForTimestamp": Rule(_BROKER | _OPERATOR | _VIEWER | _REPLICA),
         "DeleteRecords": Rule(_BROKER, audited=True),
         "DescribePartition": Rule(_ANY),
-        "ListPartitions": Rule(_ANY),
+        "ListPartitions": Rule(_ANY | _REPLICA),
         "WatchPartitions": Rule(_ANY),
         "RunTask": Rule(_OPERATOR, audited=True),
         "Explain": Rule(_OPERATOR | _VIEWER),
@@ -271,6 +272,17 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.ConversionService": {
         "ReportConversions": Rule(_BROKER),
         "ListConversions": Rule(_ANY),
+    },
+    "aquifer.metadata.v1.ReplicaSourceService": {
+        "ListSourceTopics": Rule(_ANY | _REPLICA),
+        "DescribeSourceRanges": Rule(_ANY | _REPLICA),
+    },
+    # In its own metadata service, a read replica's brokers have the role of brokers.
+    "aquifer.metadata.v1.ReadReplicaService": {
+        "BindReadReplica": Rule(_BROKER, audited=True),
+        "AlterReplicaTopics": Rule(_BROKER),
+        "ReportReadReplica": Rule(_BROKER),
+        "DescribeReadReplica": Rule(_ANY),
     },
     "aquifer.metadata.v1.AuditService": {
         "ListStoredOffsets": Rule(_ANY),

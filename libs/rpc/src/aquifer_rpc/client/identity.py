@@ -8,6 +8,7 @@ from math import inf
 from typing import Final
 
 from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason
 
 from aquifer_rpc.request_context import is_recovering
@@ -21,10 +22,13 @@ class ClusterIdentity:
 
     Attributes:
         text: Empty until the metadata service has responded, and with one of an earlier release.
+        role_headers: Added to every request.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, as_replica: bool = False) -> None:
+        """With `as_replica` it is the identity of a read replica's source, whose services are asked to treat the caller as one."""
         self.text = ""
+        self.role_headers = ((READ_REPLICA_HEADER, "true"),) if as_replica else ()
         self._refusal = ""
         self._refused_s = -inf
 

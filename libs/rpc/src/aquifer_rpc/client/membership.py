@@ -18,9 +18,9 @@ class Membership:
 
     def headers(self) -> tuple[tuple[str, str], ...]:
         """What to add to a request. The source gets no identity: there a position tells a rollback from a rebuild."""
-        if self.is_source:
-            return self.witness.headers() if self.witness else ()
-        return self.identity.headers() if self.identity else ()
+        role = self.identity.role_headers if self.identity else ()
+        holder = self.witness if self.is_source else self.identity
+        return (*role, *holder.headers()) if holder else role
 
     async def observe(self, position: str, identity: str) -> None:
         """Takes what a response of the source says."""

@@ -24,6 +24,7 @@ from google.protobuf.message import DecodeError
 
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
 from aquifer_rpc.server.guard import CallGuard, GuardedCall
+from aquifer_rpc.server.replica_limits import ReplicaLimits, serves_replica
 from aquifer_rpc.server.request_limits import check_elements
 from aquifer_rpc.server.response_size import DEFAULT_MESSAGE_BYTES, split_page
 from aquifer_rpc.server.rpc_record import RpcRecord
@@ -80,6 +81,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._added: list[grpc.GenericRpcHandler] = []
         self._watched: dict[str, Handler] = {}
         self._draining = False
+        self._replicas = ReplicaLimits(settings)
 
     def add_generic_rpc_handlers(self, handlers: Iterable[grpc.ServiceRpcHandler]) -> None:
         """Records a service's methods and its full name, which generated code does not export."""
@@ -143,7 +145,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 return
             if guard is not None:
                 answers = guard.stream(_guarded(method, context, access), answers)
-            write = context.write
+            write, is_limited = context.write, serves_replica()
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
                     await stack.enter_async_context(aclosing(answers))
@@ -151,6 +153,8 @@ class ServedMethods(grpc.GenericRpcHandler):
                     if access is not None:
                         access.check()  # a revoked credential ends its open streams
                     visible = answer if access is None else access.visible(answer)
+                    if is_limited:
+                        await self._replicas.sending(visible)
                     try:
                         for part in split_page(visible, most_bytes):
                             await (unless_stalled(write(part)) if must_keep_up else write(part))
@@ -173,6 +177,8 @@ class ServedMethods(grpc.GenericRpcHandler):
             try:
                 if access is not None:
                     access.check()
+                if record.claims_replica or (access is not None and access.is_replica):
+                    behavior = self._confined(method, behavior)
                 return await self._within_deadline(method, context, behavior, request, access)
             except grpc.aio.AbortError:
                 record.aborted(context)
@@ -188,6 +194,13 @@ class ServedMethods(grpc.GenericRpcHandler):
             finally:
                 if access is not None:
                     access.finish(record.code.name)
+
+    def _confined(self, method: str, behavior: Behavior) -> Behavior:
+        async def call(request: Any, context: Context, access: CallAccess | None) -> Any:
+            async with self._replicas.admitted(method):
+                return await behavior(request, context, access)
+
+        return call
 
     async def _within_deadline(
         self,
@@ -246,7 +259,7 @@ def _guarded(method: str, context: Context, access: CallAccess | None) -> Guarde
     return GuardedCall(
         name=method.rpartition("/")[2],
         context=context,
-        is_viewer=access is not None and access.is_viewer,
+        is_viewer=serves_replica() or (access is not None and access.is_viewer),
     )
 
 

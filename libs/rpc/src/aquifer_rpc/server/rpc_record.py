@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 import grpc
 import grpc.aio
 import structlog
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason
 from grpc import StatusCode
 from opentelemetry import context as otel_context
@@ -87,6 +88,7 @@ class RpcRecord:
         self._reason: ErrorReason | None = None
         self._error: BaseException | None = None
         self.request_id = incoming_request_id(metadata)
+        self.claims_replica = READ_REPLICA_HEADER in metadata
         context.set_trailing_metadata(((REQUEST_ID_KEY, self.request_id),))
         REQUEST_ID.set(self.request_id)
         structlog.contextvars.bind_contextvars(request_id=self.request_id)

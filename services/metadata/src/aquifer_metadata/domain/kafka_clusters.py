@@ -25,13 +25,29 @@ class KafkaTopic(NamedTuple):
     unchecked_segments: int = 0
 
 
+class LedPartition(NamedTuple):
+    """What read replicas need of a `ReportedLog`; `latest_epochs` has pairs of epoch and start offset."""
+
+    topic_id: KafkaUuid
+    partition: int
+    topic: str
+    leader_epoch: int
+    log_start_offset: int
+    latest_epochs: Sequence[tuple[int, int]]
+
+
 class KafkaClusters(Protocol):
     """What is known of Apache Kafka clusters."""
 
     async def report(
-        self, cluster_id: str, broker_id: int, topic_ids: Sequence[KafkaUuid], report: bytes
+        self,
+        cluster_id: str,
+        broker_id: int,
+        topic_ids: Sequence[KafkaUuid],
+        report: bytes,
+        led: Sequence[LedPartition] = (),
     ) -> None:
-        """Replaces a broker's report."""
+        """Replaces a broker's report, and keeps `led` unless another cluster or a later leader has the partition."""
         ...
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:

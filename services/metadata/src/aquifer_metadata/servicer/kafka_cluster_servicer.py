@@ -13,7 +13,7 @@ from aquifer_core.bounds.services import (
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import uuid_from_pb
 
-from aquifer_metadata.domain.kafka_clusters import KafkaClusters
+from aquifer_metadata.domain.kafka_clusters import KafkaClusters, LedPartition
 
 
 class KafkaClusterServicer(KafkaClusterServiceServicer):
@@ -30,11 +30,26 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         check_topic_names(*(each.name for each in report.topics))
         if report.broker_id < 0:
             raise InvalidRequestError("broker_id is negative")
+        topic_ids = [uuid_from_pb(each.topic_id, "topic_id") for each in report.topics]
+        led = [
+            LedPartition(
+                topic_id,
+                each.partition,
+                topic.name,
+                each.led.leader_epoch,
+                each.led.log_start_offset,
+                sorted(each.led.latest_epochs.items()),
+            )
+            for topic_id, topic in zip(topic_ids, report.topics, strict=True)
+            for each in topic.replicas
+            if each.HasField("led")
+        ]
         await self._clusters.report(
-            _cluster_id(report.cluster_id),
+            checked_cluster_id(report.cluster_id),
             report.broker_id,
-            [uuid_from_pb(each.topic_id, "topic_id") for each in report.topics],
+            topic_ids,
             report.SerializeToString(),
+            led,
         )
         return pb.ReportKafkaBrokerResponse()
 
@@ -43,7 +58,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
     ) -> pb.ClaimKafkaTopicsResponse:
         REQUEST_PARTITIONS.check(len(request.topic_ids))
         topic_ids = [uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
-        owners = await self._clusters.claim(_cluster_id(request.cluster_id), topic_ids)
+        owners = await self._clusters.claim(checked_cluster_id(request.cluster_id), topic_ids)
         return pb.ClaimKafkaTopicsResponse(other_owners=owners)
 
     async def ListKafkaBrokers(
@@ -65,7 +80,9 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         self, request: pb.ForgetKafkaBrokersRequest, context: object
     ) -> pb.ForgetKafkaBrokersResponse:
         broker_id = request.broker_id if request.HasField("broker_id") else None
-        brokers, topics = await self._clusters.forget(_cluster_id(request.cluster_id), broker_id)
+        brokers, topics = await self._clusters.forget(
+            checked_cluster_id(request.cluster_id), broker_id
+        )
         return pb.ForgetKafkaBrokersResponse(broker_ids=brokers, released_topics=topics)
 
     async def brokers(self) -> AsyncIterator[pb.ListKafkaBrokersResponse]:
@@ -78,7 +95,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
             )
 
 
-def _cluster_id(text: str) -> str:
+def checked_cluster_id(text: str) -> str:
     """Kafka accepts any text as a cluster id."""
     KAFKA_CLUSTER_ID.check(len(text))
     if not text or "\0" in text:

@@ -202,7 +202,7 @@ class OffsetForLeaderEpochHandler:
         answer: dict[str, Any] = {"partition": requested.partition}
         if isinstance(hosted, ErrorCode):
             return {**answer, "error_code": hosted}
-        if requested.leader_epoch == hosted.leader_epoch:
+        if requested.leader_epoch == hosted.leader_epoch and hosted.writes_batches:
             epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
         else:
             epoch, end_offset = hosted.end_offset_for_epoch(requested.leader_epoch)

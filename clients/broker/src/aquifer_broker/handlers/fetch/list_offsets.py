@@ -18,6 +18,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.base import Log
+from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
@@ -189,7 +190,7 @@ class ListOffsetsHandler:
         if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
         found = await _ANSWERS[special](lookup)
-        if special is _Special.MAX_TIMESTAMP and lookup.log.config.is_coordinated:
+        if special is _Special.MAX_TIMESTAMP and isinstance(lookup.log, Tail):
             found = await self._with_remote_maximum(lookup, found)
         return found if special in _UNBOUNDED else _bounded(lookup, found)
 
@@ -292,7 +293,10 @@ def _epoch_at(log: Log, offset: int) -> int:
 async def _latest(lookup: _Lookup) -> _Found:
     # A copy may get a new home's records before the broker hears of it. With the older epoch, the
     # offset would later look truncated.
-    epoch = max(lookup.hosted.leader_epoch, lookup.log.latest_epoch or 0)
+    hosted, latest = lookup.hosted, lookup.log.latest_epoch
+    epoch = max(
+        hosted.leader_epoch if hosted.writes_batches else -1, -1 if latest is None else latest
+    )
     return _Found(offset=lookup.last_fetchable_offset, leader_epoch=epoch)
 
 

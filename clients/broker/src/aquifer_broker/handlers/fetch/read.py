@@ -9,7 +9,6 @@ from typing import Self
 import structlog
 from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -23,6 +22,7 @@ from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.writer import BufferChain
+from aquifer_broker.replication.hosted_partitions import opens_on_demand
 from aquifer_broker.replication.partition import Partition, Role
 from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.selector import follower_in_rack
@@ -240,7 +240,7 @@ class FetchPass:
         hosted = self._locate(read.target)
         if isinstance(hosted, ErrorCode):
             read.error = hosted
-            if hosted is ErrorCode.not_leader_or_follower and self._is_coordinated(read.target):
+            if hosted is ErrorCode.not_leader_or_follower and self._opens_on_demand(read.target):
                 self.unsure.append(read)
         else:
             read.hosted = hosted
@@ -257,9 +257,9 @@ class FetchPass:
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
             read.diverging, read.error = None, ErrorCode.not_leader_or_follower
 
-    def _is_coordinated(self, target: FetchTarget) -> bool:
+    def _opens_on_demand(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None
-        return topic is not None and is_coordinated(topic.configs)
+        return topic is not None and opens_on_demand(topic)
 
     @cached_property
     def _rack_brokers(self) -> Sequence[int]:

@@ -43,13 +43,13 @@ class TieredRemoteLog:
         self,
         manager: ManagerClient,
         reads: RemoteReads,
-        announcer: Announcer,
+        announcer: Announcer | None,
         stall_detector: StallDetector,
         metadata: RemoteLogMetadataManager | None = None,
         *,
         outcomes: SegmentOutcomes | None = None,
     ) -> None:
-        """Only `max_timestamps` needs `metadata`, and only transactional records need `outcomes`."""
+        """Only `max_timestamps` needs `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`."""
         self._outcomes = outcomes
         self._metadata = metadata
         self._manager = manager
@@ -205,6 +205,7 @@ class TieredRemoteLog:
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
+        assert self._announcer is not None
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.errors import (
     AquiferError,
+    ErrorReason,
     InvalidRequestError,
     OffsetOutOfRangeError,
     QuotaExceededError,
@@ -61,6 +62,7 @@ class FetchService:
         self._indexes = indexes
         self._pool = pool
         self._quota = quota
+        self._unlimited = ByteQuota(None, reason=ErrorReason.FETCH_QUOTA, clock=clock)
         self._clock = clock
         self._telemetry = telemetry
         self._backoff = backoff
@@ -76,7 +78,7 @@ class FetchService:
         """
         deadline_s = self._begin(request, timeout_s)
         async with self._counted(request), self._pool.slot():
-            reservation = self._quota.try_reserve(request.max_bytes)
+            reservation = self._quota_of(request).try_reserve(request.max_bytes)
             used_bytes = 0
             try:
                 plan = await retry_until(
@@ -110,7 +112,7 @@ class FetchService:
         deadline_s = self._begin(request, timeout_s)
         reading = FetchProgress(request)
         async with self._counted(request), self._pool.slot():
-            reservation = self._quota.try_reserve(request.max_bytes)
+            reservation = self._quota_of(request).try_reserve(request.max_bytes)
             try:
                 async with closing(self._read(reading, deadline_s)) as pieces:
                     async for piece in pieces:
@@ -126,10 +128,15 @@ class FetchService:
             raise InvalidRequestError(
                 f"cannot fetch {request.max_bytes} bytes from offset {request.fetch_offset}"
             )
-        self._indexes.is_read(
-            request.topic_id_partition, request.lineage, request.local_log_start_offset
-        )
+        if not request.of_replica:
+            self._indexes.is_read(
+                request.topic_id_partition, request.lineage, request.local_log_start_offset
+            )
         return self._clock.monotonic_s() + timeout_s
+
+    def _quota_of(self, request: FetchRequest) -> ByteQuota:
+        """The server limits read replicas by itself."""
+        return self._unlimited if request.of_replica else self._quota
 
     @asynccontextmanager
     async def _counted(self, request: FetchRequest) -> AsyncIterator[None]:
@@ -229,7 +236,7 @@ class FetchService:
 
     async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
         # With a quota, every read must go through the manager.
-        if request.reach_bytes > 0 and not self._quota.is_limited:
+        if request.reach_bytes > 0 and not self._quota_of(request).is_limited:
             run = await self._runs.find(request)
             if run is not None:
                 return await self._plan_of_run(request, run)

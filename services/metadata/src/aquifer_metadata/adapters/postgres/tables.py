@@ -580,3 +580,26 @@ kafka_topic = Table(
     Column("topic_id", Uuid, primary_key=True),
     Column("cluster_id", Text, nullable=False),
 )
+
+# From its leader's last report, which the broker's next one need not repeat.
+kafka_partition = Table(
+    "kafka_partition",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("topic", Text, nullable=False),
+    Column("leader_epoch", Integer, nullable=False),
+    Column("log_start_offset", BigInteger, nullable=False),
+    # As [leader epoch, start offset].
+    Column("latest_epochs", JSONB, nullable=False),
+)
+
+# Has its one row only in the database of a read replica.
+read_replica = Table(
+    "read_replica",
+    metadata,
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),
+    Column("source_cluster_id", Text, nullable=False),
+    Column("reported_at", DateTime(timezone=True), nullable=False),
+    Column("report", LargeBinary, nullable=False),
+)

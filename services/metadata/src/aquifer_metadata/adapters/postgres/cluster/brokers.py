@@ -33,6 +33,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.read_replica.guards import check_same_kind
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
@@ -112,6 +113,7 @@ class SqlBrokerStore:
             if found is not None and found.incarnation == broker_.incarnation and found.alive:
                 return await self._registered_again(changes, found, broker_)
             await check_may_register(connection, broker_)
+            await check_same_kind(connection, broker_)
             if found is not None:
                 _refuse_older(found, broker_)
                 stateless.check_successor(broker_, broker_from_row(found))

@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transiti
 from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic
 from aquifer_metadata.domain import leadership
@@ -65,6 +66,8 @@ class SqlConfigStore:
 
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
+            if resource.type is ConfigResourceType.TOPIC:
+                await check_topics_writable(connection)
             before = await _read(connection, resource)
             space = ConfigSpace(connection)
             defaults = await load_broker_defaults(connection)

@@ -21,6 +21,7 @@ from sqlalchemy import (
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import has_text_of
+from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
 from aquifer_metadata.adapters.postgres.tables import group_offset, pending_group_offset, topic
 
 _OFFSET: Final = group_offset.c
@@ -31,6 +32,8 @@ IS_OF_DELETED_TOPIC: Final = and_(
 )
 """Deleting a topic deletes its offsets, but a commit that was in flight can arrive afterwards."""
 
+# A read replica's topic may return, as when its source is rebuilt or its pattern corrected.
+_IS_LEFT_OVER: Final = IS_OF_DELETED_TOPIC & ~IS_READ_REPLICA
 _IS_UNSTARTED: Final = _OFFSET.retained_from_ms.is_(None)
 _HAS_PENDING: Final = exists().where(
     _PENDING.group_id == _OFFSET.group_id,
@@ -45,7 +48,7 @@ def due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None) 
     flags = {
         "by_default_retention": _by_default_retention(expiry_time_ms, retention_ms),
         "by_own_retention": _by_own_retention(expiry_time_ms),
-        "needs_upkeep": _IS_UNSTARTED | IS_OF_DELETED_TOPIC,
+        "needs_upkeep": _IS_UNSTARTED | _IS_LEFT_OVER,
     }
     key = (_OFFSET.group_id, _OFFSET.topic)
     query = select(*key, *(func.bool_or(flag).label(name) for name, flag in flags.items()))
@@ -62,7 +65,7 @@ async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpir
     )
     is_expired = and_(has_text_of(_OFFSET.topic, expiry.topics), is_due, ~_HAS_PENDING)
     deleted = await connection.execute(
-        delete(group_offset).where(_unlocked(group_id, is_expired | IS_OF_DELETED_TOPIC))
+        delete(group_offset).where(_unlocked(group_id, is_expired | _IS_LEFT_OVER))
     )
     await connection.execute(
         update(group_offset)

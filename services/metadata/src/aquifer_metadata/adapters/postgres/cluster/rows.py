@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, is_replica_topic
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     Endpoint,
@@ -44,6 +45,7 @@ from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
+from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
     broker_config,
@@ -58,11 +60,19 @@ from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 PartitionKey = tuple[uuid.UUID, int]
 
 _ROWS_PER_STEP = 1_000
-_ELECTION_CONFIGS = (UNCLEAN_ELECTION, DISKLESS_ENABLE, DISKLESS_MODE, DISKLESS_USED)
+_ELECTION_CONFIGS = (
+    UNCLEAN_ELECTION,
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    DISKLESS_USED,
+    READ_REPLICA_OF,
+)
 _UPDATE_PARTITIONS = update_of_rows(topic_partition, keep={topic_partition.c.resumed_at.name})
 
-IS_COORDINATED: Final = topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
-"""A condition on partitions."""
+IS_COORDINATED: Final = (
+    topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id)) | IS_READ_REPLICA
+)
+"""A condition on partitions: they have a home instead of replicas. So do those of a read replica."""
 
 
 class StoredPartition(NamedTuple):
@@ -273,7 +283,7 @@ async def load_partitions(
             and registered.issuperset(row.replicas)
             and not may_have_placeholders(topics[row.topic_id]),
             may_have_placeholders(topics[row.topic_id]),
-            is_coordinated(topics[row.topic_id]),
+            is_coordinated(topics[row.topic_id]) or is_replica_topic(topics[row.topic_id]),
             diskless_mode(topics[row.topic_id]) == "leader",
         )
         for row in rows

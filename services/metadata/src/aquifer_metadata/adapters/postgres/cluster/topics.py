@@ -52,6 +52,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epochs
+from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
@@ -208,7 +209,12 @@ class SqlTopicStore:
         return await self._write(work)
 
     async def _write(self, work: Work[TopicResults]) -> TopicResults:
-        results = await self._database.write_contended(work)
+        async def checked(connection: AsyncConnection) -> TopicResults:
+            results = await work(connection)
+            await check_topics_writable(connection)  # last, because the work locks the cluster
+            return results
+
+        results = await self._database.write_contended(checked)
         self._signal.changed(CLUSTER)
         return results
 

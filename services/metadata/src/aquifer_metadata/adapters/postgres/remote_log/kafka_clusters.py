@@ -1,5 +1,6 @@
 """The reports of Apache Kafka's brokers, and the owners of their topics."""
 
+import json
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
@@ -12,7 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.domain.kafka_clusters import KafkaTopic, StoredReport
+from aquifer_metadata.domain.kafka_clusters import KafkaTopic, LedPartition, StoredReport
 
 LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY sequence DESC LIMIT 1)"
 """Of the segment `s`. Pruning keeps that event."""
@@ -22,6 +23,19 @@ INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report)
 VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report)
 ON CONFLICT (cluster_id, broker_id) DO UPDATE
 SET reported_at = excluded.reported_at, topic_ids = excluded.topic_ids, report = excluded.report
+""")
+# Unchanged rows are not even locked, since nearly all of a report is repeated.
+_KEEP_LED: Final = text("""
+INSERT INTO kafka_partition AS k (topic_id, partition, topic, leader_epoch, log_start_offset, latest_epochs)
+SELECT n.* FROM (
+  SELECT (r ->> 0)::uuid AS topic_id, (r ->> 1)::int AS partition, r ->> 2, (r ->> 3)::int, (r ->> 4)::bigint, r -> 5
+  FROM jsonb_array_elements(CAST(:rows AS jsonb)) r) n
+JOIN kafka_topic t ON t.topic_id = n.topic_id AND t.cluster_id = :cluster_id
+WHERE NOT EXISTS (SELECT FROM kafka_partition o WHERE (o.topic_id, o.partition) = (n.topic_id, n.partition) AND ROW(o.*) = ROW(n.*))
+ORDER BY 1, 2
+ON CONFLICT (topic_id, partition) DO UPDATE
+SET leader_epoch = excluded.leader_epoch, log_start_offset = excluded.log_start_offset, latest_epochs = excluded.latest_epochs
+WHERE excluded.leader_epoch >= k.leader_epoch
 """)
 # In a fixed order, so that concurrent claims do not deadlock.
 _CLAIM: Final = text("""
@@ -58,7 +72,10 @@ FROM page
 _FORGET_BROKERS: Final = text("""
 DELETE FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id) RETURNING broker_id
 """)
-_RELEASE_TOPICS: Final = text("DELETE FROM kafka_topic WHERE cluster_id = :cluster_id")
+_RELEASE_TOPICS: Final = text("""
+WITH partitions AS (DELETE FROM kafka_partition WHERE topic_id IN (SELECT topic_id FROM kafka_topic WHERE cluster_id = :cluster_id))
+DELETE FROM kafka_topic WHERE cluster_id = :cluster_id
+""")
 
 
 class SqlKafkaClusters:
@@ -68,7 +85,12 @@ class SqlKafkaClusters:
         self._database = database
 
     async def report(
-        self, cluster_id: str, broker_id: int, topic_ids: Sequence[KafkaUuid], report: bytes
+        self,
+        cluster_id: str,
+        broker_id: int,
+        topic_ids: Sequence[KafkaUuid],
+        report: bytes,
+        led: Sequence[LedPartition] = (),
     ) -> None:
         values = {
             "cluster_id": cluster_id,
@@ -76,7 +98,15 @@ class SqlKafkaClusters:
             "topic_ids": list(map(to_uuid, topic_ids)),
             "report": report,
         }
-        await self._database.write(lambda connection: connection.execute(_REPORT, values))
+        rows = {(each.topic_id, each.partition): each for each in led}.values()
+        encoded = json.dumps([(to_uuid(each.topic_id).hex, *each[1:]) for each in rows])
+
+        async def work(connection: AsyncConnection) -> None:
+            await connection.execute(_REPORT, values)
+            if rows:
+                await connection.execute(_KEEP_LED, {"cluster_id": cluster_id, "rows": encoded})
+
+        await self._database.write(work)
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         values = {"cluster_id": cluster_id, "topic_ids": list(map(to_uuid, topic_ids))}

@@ -1,0 +1,125 @@
+"""Starts a read replica's side of a broker. Other brokers do not import this module."""
+
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+
+from aquifer_client import RemoteRoleConfig
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidConfigurationError,
+    PermissionDeniedError,
+    UnauthenticatedError,
+)
+from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.server.lifecycle import GrpcServer
+
+from aquifer_broker.app.dynamic_config import DynamicConfig
+from aquifer_broker.app.parts import Foundation
+from aquifer_broker.cluster.id_claim import acquire_id
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.plugins import Plugins
+from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
+from aquifer_broker.config.suite_tls import server_settings
+from aquifer_broker.handlers.remote_log import RemoteLog
+from aquifer_broker.read_replica.clients import ReplicaClient, SourceClient
+from aquifer_broker.read_replica.partitions import SourcePartitions
+from aquifer_broker.read_replica.tiered_end import TieredEnds
+from aquifer_broker.read_replica.topics import SourceTopicsFollower
+from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
+from aquifer_broker.tiering.reads.assembly import RemoteReading
+
+
+@dataclass(frozen=True, slots=True)
+class ReadReplica:
+    """The running parts."""
+
+    source_cluster_id: str
+    remote_log: RemoteLog
+    topics: SourceTopicsFollower
+
+    async def follow_topics(self, running: AsyncExitStack) -> None:
+        """Call once the broker is registered. It has the source's topics on return, unless the source is unavailable."""
+        with suppress(AquiferError):  # the loop reports it
+            await self.topics.follow()
+        await running.enter_async_context(self.topics.loop)
+        await running.enter_async_context(self.topics.reports)
+
+
+async def start_read_replica(
+    running: AsyncExitStack, base: Foundation, plugins: Plugins, dynamic: DynamicConfig
+) -> ReadReplica:
+    """Waits for the source only at the replica's first start; `running` stops everything.
+
+    Raises:
+        InvalidConfigurationError: The source is unknown, or the replica's metadata service is another cluster's.
+    """
+    config, enter = base.config, running.enter_async_context
+    assert base.metadata_channel is not None
+    own = ReplicaClient(base.metadata_channel)
+    properties = metadata_properties(config, "", uses_metadata_topic=False)
+    role = RemoteRoleConfig.parse(properties)
+
+    async def channel(*endpoints: str, is_source: bool = False) -> Channel:
+        return await enter(connect(endpoints, settings=role.client_settings(), is_source=is_source))
+
+    # Whatever the broker's credential allows, these channels can only read.
+    with ClusterIdentity(as_replica=True).presented():
+        source = SourceClient(
+            await channel(*role.endpoints, is_source=True),
+            [await channel(each) for each in config.manager_endpoints],
+        )
+        cluster_id = await acquire_id(partial(_bind, config, source, own))
+        storage, metadata = plugins[0](), plugins[1]()
+        running.push_async_callback(storage.close)
+        await storage.configure(storage_properties(config, cluster_id))
+        running.push_async_callback(metadata.close)
+        await metadata.configure(properties)
+        manager = ManagerClient(
+            await channel(*config.manager_endpoints),
+            broker_id=config.node_id,
+            incarnation=KafkaUuid.random(),
+        )
+    reading = RemoteReading(running, config, manager, storage, metadata)
+    dynamic.follow(reading.reconfigure)
+    partitions = SourcePartitions(
+        base.partitions,
+        node_id=config.node_id,
+        view=base.view,
+        source=source,
+        own=own,
+        ends=TieredEnds(metadata, storage),
+        clock=base.clock,
+    )
+    running.push_async_callback(partitions.close)
+    await enter(partitions.loop)
+    base.partitions.catch_up_copies = partitions.catch_up
+    # No manager calls a replica, but probes check the health of this port.
+    settings = server_settings(config.values, config.values["aquifer.broker.log.service.listener"])
+    await enter(GrpcServer(settings, name="broker log", is_process_ready=base.is_ready))
+    topics = SourceTopicsFollower(
+        cluster_id=cluster_id,
+        pattern=config.values[REPLICA_TOPICS],
+        view=base.view,
+        source=source,
+        own=own,
+    )
+    return ReadReplica(cluster_id, reading.remote_log(None), topics)
+
+
+async def _bind(config: BrokerConfig, source: SourceClient, own: ReplicaClient) -> str:
+    """Returns the source's cluster id."""
+    wanted = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
+    if (bound := await own.source()) and wanted in ("", bound):
+        return bound
+    try:
+        cluster_id = (await source.topics(wanted)).cluster_id
+    except (PermissionDeniedError, UnauthenticatedError) as error:
+        raise InvalidConfigurationError(
+            f"the source refuses this broker: {error.message}; give its credential the role replica there"
+        ) from error
+    await own.bind(cluster_id)
+    return cluster_id

@@ -1,0 +1,1 @@
+"""Serves the tiered topics of another cluster, read-only."""

@@ -1,0 +1,180 @@
+"""Clients of the source's services, and of the replica's own metadata service."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import aclosing
+from typing import Final
+
+from aquifer.manager.v1.remote_log_manager_service_pb2 import ListPartitionsRequest
+from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersRequest
+from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
+from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
+    ReadReplicaServiceStub,
+    ReplicaSourceServiceStub,
+)
+from aquifer_core.bounds.services import SOURCE_RANGES
+from aquifer_core.cluster_metadata.read_replica import (
+    EpochFloor,
+    SourceRange,
+    SourceTopic,
+    SourceTopics,
+)
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.read_replica import (
+    source_range_from_pb,
+    source_topic_from_pb,
+    source_topic_to_pb,
+)
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.kafka_reports import replicas_of
+
+_DEADLINE_S: Final = 10.0
+_ALTER_DEADLINE_S: Final = 30.0
+
+LogEnds = dict[tuple[str, int], int]
+"""By topic id and partition."""
+
+
+class SourceClient:
+    """Asks the source's services, never its brokers."""
+
+    def __init__(self, metadata: Channel, managers: Sequence[Channel]) -> None:
+        """Each of `managers` leads to one manager, since each knows only its own brokers."""
+        self._stub = ReplicaSourceServiceStub(metadata)
+        self._kafka = KafkaClusterServiceStub(metadata)
+        self._managers = [RemoteLogManagerServiceStub(each) for each in managers]
+
+    async def topics(self, cluster_id: str) -> SourceTopics:
+        """See `ListSourceTopics`."""
+        request = pb.ListSourceTopicsRequest(cluster_id=cluster_id)
+        stream = call_stream(
+            self._stub.ListSourceTopics, request, deadline_s=_DEADLINE_S, retry=False
+        )
+        try:
+            async with aclosing(stream):
+                pages = [each async for each in stream]
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise _too_old("remote.log.metadata.endpoints") from error
+            raise
+        topics = tuple(source_topic_from_pb(each) for page in pages for each in page.topics)
+        return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
+
+    async def ranges(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
+        """See `DescribeSourceRanges`."""
+        found: list[SourceRange] = []
+        for start in range(0, len(partitions), SOURCE_RANGES.most):
+            some = partitions[start : start + SOURCE_RANGES.most]
+            request = pb.DescribeSourceRangesRequest(
+                topic_ids=[str(each.topic_id) for each in some],
+                partitions=[each.partition for each in some],
+            )
+            response = await call_unary(
+                self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S
+            )
+            found += map(source_range_from_pb, response.ranges)
+        return found
+
+    async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
+        """As Apache Kafka's brokers last reported them."""
+        ends: LogEnds = {}
+        stream = call_stream(
+            self._kafka.ListKafkaBrokers, ListKafkaBrokersRequest(), deadline_s=_DEADLINE_S
+        )
+        async with aclosing(stream):
+            async for broker in stream:
+                for each in replicas_of(broker) if broker.report.cluster_id == cluster_id else ():
+                    key = each.topic.topic_id, each.state.partition
+                    ends[key] = max(ends.get(key, 0), each.state.log_end_offset)
+        return ends
+
+    async def node_log_ends(self) -> LogEnds:
+        """As the managers last saw them. Partitions without a leader are missing.
+
+        Raises:
+            AquiferError: No manager responds, so no record can be read either.
+        """
+        ends: LogEnds = {}
+        failures = []
+        for manager in self._managers:
+            stream = call_stream(
+                manager.ListPartitions, ListPartitionsRequest(), deadline_s=_DEADLINE_S, retry=False
+            )
+            try:
+                async with aclosing(stream):
+                    async for page in stream:
+                        ends |= {
+                            (tip.topic_id, tip.partition): each.log_end_offset
+                            for each in page.partitions
+                            if each.leader and each.log_end_offset >= 0
+                            for tip in (each.topic_id_partition,)
+                        }
+            except AquiferError as error:
+                failures.append(error)
+        if len(failures) == len(self._managers):
+            raise failures[0]
+        return ends
+
+
+class ReplicaClient:
+    """Client of `ReadReplicaService`."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub = ReadReplicaServiceStub(channel)
+
+    async def source(self) -> str:
+        """The cluster that the database follows; empty if none."""
+        try:
+            response = await call_unary(
+                self._stub.DescribeReadReplica,
+                pb.DescribeReadReplicaRequest(),
+                deadline_s=_DEADLINE_S,
+            )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                raise _too_old("aquifer.metadata.endpoints") from error
+            raise
+        return response.source_cluster_id
+
+    async def bind(self, source_cluster_id: str) -> None:
+        """See `BindReadReplica`."""
+        request = pb.BindReadReplicaRequest(source_cluster_id=source_cluster_id)
+        await call_unary(self._stub.BindReadReplica, request, deadline_s=_DEADLINE_S)
+
+    async def alter(
+        self,
+        broker_epoch: int,
+        *,
+        removed: Iterable[KafkaUuid] = (),
+        topics: Iterable[SourceTopic] = (),
+        floors: Iterable[EpochFloor] = (),
+    ) -> int:
+        """See `AlterReplicaTopics`; returns the cluster version."""
+        request = pb.AlterReplicaTopicsRequest(
+            broker_epoch=broker_epoch,
+            removed_topic_ids=map(str, removed),
+            topics=map(source_topic_to_pb, topics),
+            floors=[
+                pb.EpochFloor(topic_id=str(topic_id), partition=number, leader_epoch=epoch)
+                for topic_id, number, epoch in floors
+            ],
+        )
+        response = await call_unary(
+            self._stub.AlterReplicaTopics, request, deadline_s=_ALTER_DEADLINE_S
+        )
+        return response.version
+
+    async def report(self, report: pb.ReadReplicaReport) -> None:
+        """See `ReportReadReplica`."""
+        request = pb.ReportReadReplicaRequest(report=report)
+        await call_unary(self._stub.ReportReadReplica, request, deadline_s=_DEADLINE_S)
+
+
+def _too_old(key: str) -> InvalidConfigurationError:
+    return InvalidConfigurationError(
+        f"{key} does not lead to a metadata service that knows read replicas; correct it, or upgrade the service"
+    )

@@ -1,0 +1,149 @@
+"""Gives a read replica the source's topics, and reports how far behind they are."""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer_core.cluster_metadata.read_replica import SourceTopic
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.read_replica.clients import LogEnds, ReplicaClient, SourceClient
+from aquifer_broker.read_replica.partitions import POLL_S
+
+logger = structlog.get_logger(__name__)
+
+_REPORT_S: Final = 10.0
+_REPORTED_TOPICS: Final = 1000
+_PARTITIONS_A_CALL: Final = 10_000
+_VIEW_WAIT_S: Final = 10.0
+
+
+class SourceTopicsFollower:
+    """Acts only on the broker that registered last, so that a rolling change of the pattern takes effect once. The owner enters both loops."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: str,
+        pattern: str,
+        view: ClusterView,
+        source: SourceClient,
+        own: ReplicaClient,
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._pattern = re.compile(pattern)
+        self._view = view
+        self._source = source
+        self._own = own
+        self._is_kafka: bool | None = None
+        self._failure: AquiferError | None = None
+        self._report = pb.ReadReplicaReport(pattern=pattern)
+        self.loop = SupervisedLoop(
+            "source topics", self.follow, interval_s=POLL_S, backoff_max_s=2 * POLL_S
+        )
+        self.reports = SupervisedLoop(
+            "replica lag", self._measure, interval_s=_REPORT_S, backoff_max_s=2 * POLL_S
+        )
+
+    @property
+    def _is_in_charge(self) -> bool:
+        epochs = (each.broker_epoch for each in self._view.live_brokers())
+        return self._view.broker_epoch == max(epochs, default=None)
+
+    async def follow(self) -> None:
+        """Brings the topics in line once. While the source cannot say which it has, all stay."""
+        if not self._is_in_charge:
+            self._is_kafka = self._failure = None
+            return
+        was_known = self._is_kafka is not None and self._failure is None
+        try:
+            is_changed = await self._apply_topics()
+        except AquiferError as error:
+            self._failure = error
+            if was_known:
+                self.reports.wake()
+            raise
+        self._failure = None
+        if is_changed or not was_known:
+            self.reports.wake()
+
+    async def _apply_topics(self) -> bool:
+        view = self._view
+        listed = await self._source.topics(self._cluster_id)
+        self._is_kafka = listed.is_apache_kafka
+        wanted = {e.topic_id: e for e in listed.topics if self._pattern.fullmatch(e.name)}
+        removed = [each for each in view.topics.values() if each.topic_id not in wanted]
+        grown = [
+            each
+            for each in wanted.values()
+            if (known := view.topic_by_id(each.topic_id)) is None
+            or len(known.partitions) < each.partitions
+        ]
+        if not (removed or grown):
+            return False
+        version = await self._own.alter(view.broker_epoch, removed=[e.topic_id for e in removed])
+        for some in _in_steps(grown):
+            version = await self._own.alter(view.broker_epoch, topics=some)
+        logger.info("source_topics_followed", removed=len(removed), added_or_grown=len(grown))
+        await view.wait_until(lambda: view.version >= version, _VIEW_WAIT_S)
+        return True
+
+    async def _measure(self) -> None:
+        if not self._is_in_charge or (self._is_kafka is None and self._failure is None):
+            return
+        failure = self._failure
+        if failure is None:
+            try:
+                self._report = await self._lags()
+            except AquiferError as error:
+                failure = error
+        self._report.error = "" if failure is None else failure.message
+        await self._own.report(self._report)
+        if failure is not None:
+            raise failure
+
+    async def _lags(self) -> pb.ReadReplicaReport:
+        # The managers are asked in any case, because every read needs one.
+        ends: LogEnds = await self._source.node_log_ends()
+        if self._is_kafka:
+            ends = await self._source.kafka_log_ends(self._cluster_id)
+        tips = [topic.id_of(info.partition) for topic, info in self._view.partitions()]
+        total = pb.ReplicaLag(tiered_until_ms=-1)
+        topics = {name: pb.ReplicaLag(topic=name, tiered_until_ms=-1) for name in self._view.topics}
+        for tip, found in zip(tips, await self._source.ranges(tips), strict=True):
+            end = ends.get(_key(tip))
+            for lag in (total, topics[tip.topic]):
+                lag.partitions += 1
+                lag.unknown_partitions += end is None
+                lag.offsets_behind += max(0, (end or 0) - found.end_offset)
+                if (end is None or end > found.end_offset) and found.max_timestamp_ms >= 0:
+                    is_first = lag.tiered_until_ms < 0
+                    if is_first or found.max_timestamp_ms < lag.tiered_until_ms:
+                        lag.tiered_until_ms = found.max_timestamp_ms
+        furthest = sorted(topics.values(), key=lambda each: (-each.offsets_behind, each.topic))
+        return pb.ReadReplicaReport(
+            total=total, topics=furthest[:_REPORTED_TOPICS], pattern=self._pattern.pattern
+        )
+
+
+def _key(tip: TopicIdPartition) -> tuple[str, int]:
+    return str(tip.topic_id), tip.partition
+
+
+def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
+    """Keeps each transaction short, since leases wait for it."""
+    step: list[SourceTopic] = []
+    count = 0
+    for each in topics:
+        if step and count + each.partitions > _PARTITIONS_A_CALL:
+            yield step
+            step, count = [], 0
+        step.append(each)
+        count += each.partitions
+    if step:
+        yield step

@@ -1,0 +1,59 @@
+"""A read replica is a cluster that serves the tiered records of another one, its source."""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.ids import KafkaUuid
+
+READ_REPLICA_OF: Final = "aquifer.read.replica.of"
+"""The broker setting, and the internal config that marks a replica's topics. Both name the source."""
+READ_REPLICA_FEATURE: Final = "read-replica"
+READ_REPLICA_HEADER: Final = "aquifer-read-replica"
+"""In a request: the caller is a read replica, and wants no more rights than that role has."""
+
+
+class SourceTopic(NamedTuple):
+    """See the message of this name."""
+
+    topic_id: KafkaUuid
+    name: str
+    partitions: int
+    leader_epoch: int = 0
+
+
+class SourceTopics(NamedTuple):
+    """The tiered topics of a cluster."""
+
+    cluster_id: str
+    is_apache_kafka: bool
+    topics: tuple[SourceTopic, ...]
+
+
+class SourceRange(NamedTuple):
+    """See the message of this name."""
+
+    start_offset: int
+    end_offset: int
+    last_epoch: int = -1
+    next_epoch: int = -1
+    max_timestamp_ms: int = -1
+    gaps: tuple[Gap, ...] = ()
+
+
+class EpochFloor(NamedTuple):
+    """See the message of this name."""
+
+    topic_id: KafkaUuid
+    partition: int
+    leader_epoch: int
+
+
+def is_replica_topic(configs: Mapping[str, str]) -> bool:
+    """Whether these are the configs of a read replica's topic."""
+    return READ_REPLICA_OF in configs
+
+
+def read_only_text(source: str) -> str:
+    """Why a read replica refuses records and changes of topics."""
+    return f"this cluster is a read replica of cluster {source} and cannot be changed; send the request to that cluster"

@@ -1,0 +1,1 @@
+"""The databases of a read replica and of its source."""

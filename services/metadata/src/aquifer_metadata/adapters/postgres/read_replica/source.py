@@ -1,0 +1,133 @@
+"""`ReplicaSource` on PostgreSQL."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.read_replica import SourceRange, SourceTopic, SourceTopics
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
+from aquifer_core.errors import InvalidConfigurationError, UnavailableError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shortened
+from sqlalchemy import Row, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
+from aquifer_metadata.domain.read_replica.ranges import TieredEpoch, served_range
+
+_SHOWN_CLUSTERS: Final = 10
+_CLUSTERS: Final = text("""
+SELECT cluster_id, false AS is_kafka, EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS is_used FROM cluster
+UNION SELECT cluster_id, true, true FROM kafka_broker ORDER BY 1
+""")
+_NEWEST_EPOCH: Final = (
+    "(SELECT coalesce(max(leader_epoch), 0) FROM remote_log_epoch e WHERE e.topic_id = t.topic_id)"
+)
+_NODE_TOPICS: Final = text(f"""
+SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id), {_NEWEST_EPOCH}
+FROM topic t WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' ORDER BY name
+""")
+# The last report of a stopped broker counts, unless a later report has another topic of that name.
+_KAFKA_TOPICS: Final = text(f"""
+SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH}
+FROM (SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at FROM kafka_broker WHERE cluster_id = :cluster_id GROUP BY 1) t,
+LATERAL (
+  SELECT min(topic) AS name, max(partition) + 1 AS partitions FROM (
+    (SELECT topic, partition FROM kafka_partition p WHERE p.topic_id = t.topic_id ORDER BY partition DESC LIMIT 1) UNION ALL
+    (SELECT topic, partition FROM remote_log_partition p WHERE p.topic_id = t.topic_id ORDER BY partition DESC LIMIT 1)) last) named
+WHERE name IS NOT NULL ORDER BY name, reported_at DESC, topic_id
+""")
+_OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
+_OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
+_RANGES: Final = text(f"""
+SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, (
+    SELECT min(start_offset) FROM remote_log_segment x
+    WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})) AS start_offset,
+  k.latest_epochs, p.resumed_at,
+  (SELECT json_agg(json_build_array(h.leader_epoch, h.highest_offset,
+      (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
+      (SELECT max_timestamp_ms FROM remote_log_segment WHERE segment_id = (
+        SELECT segment_id FROM remote_log_segment_epoch x WHERE {_OF_EPOCH} ORDER BY start_offset DESC LIMIT 1))) ORDER BY h.leader_epoch DESC)
+   FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h) AS tiered,
+  (SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted)) FROM offset_gap x WHERE {_OWN}) AS gaps
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) WITH ORDINALITY w (topic_id, partition, position)
+LEFT JOIN remote_log_partition r USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN kafka_partition k USING (topic_id, partition) LEFT JOIN topic_partition p USING (topic_id, partition)
+ORDER BY position
+""")
+
+
+class SqlReplicaSource:
+    """Implements `ReplicaSource`."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def topics(self, cluster_id: str) -> SourceTopics:
+
+        async def work(connection: AsyncConnection) -> SourceTopics:
+            await check_not_recovering(connection)
+            if original := await source_of(connection):
+                raise InvalidConfigurationError(
+                    f"this is the metadata service of a read replica; name that of its source, cluster {original}"
+                )
+            chosen = _chosen(cluster_id, (await connection.execute(_CLUSTERS)).all())
+            if not chosen.is_kafka and await connection.scalar(STATE_IN_USE):
+                raise InvalidConfigurationError(
+                    "a read replica needs its source's segment metadata in PostgreSQL, but the source uses the"
+                    " metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
+                )
+            rows = await connection.execute(
+                _KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS,
+                {"cluster_id": chosen.cluster_id},
+            )
+            topics = tuple(SourceTopic(from_uuid(topic_id), *rest) for topic_id, *rest in rows)
+            return SourceTopics(chosen.cluster_id, chosen.is_kafka, topics)
+
+        return await self._database.read(work)
+
+    async def ranges(self, partitions: Sequence[tuple[KafkaUuid, int]]) -> list[SourceRange]:
+        values = {
+            "topic_ids": [to_uuid(topic_id) for topic_id, _ in partitions],
+            "partitions": [number for _, number in partitions],
+        }
+
+        async def work(connection: AsyncConnection) -> list[SourceRange]:
+            await check_not_recovering(connection)
+            return list(map(_range, await connection.execute(_RANGES, values)))
+
+        return await self._database.read(work)
+
+
+def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
+    used = [each for each in clusters if each.is_used]
+    found = [each for each in clusters if each.cluster_id == cluster_id] if cluster_id else used
+    if len(found) == 1:
+        return found[0]
+    if not used:
+        raise UnavailableError("no cluster uses the source's metadata service yet")
+    problem = (
+        f"the source's metadata service does not know a cluster {shortened(cluster_id)!r}"
+        if cluster_id and not found
+        else "several clusters use the source's metadata service"
+    )
+    known = ", ".join(
+        f"{each.cluster_id} ({'Apache Kafka' if each.is_kafka else 'broker nodes'})"
+        for each in used[:_SHOWN_CLUSTERS]
+    )
+    raise InvalidConfigurationError(f"{problem}; name one of {known}")
+
+
+def _range(row: Row[Any]) -> SourceRange:
+    found = served_range(
+        list(map(TieredEpoch._make, row.tiered or ())),
+        start_offset=row.start_offset,
+        leader_epochs=dict(row.latest_epochs or row.resumed_at or ()),
+        is_lineage=bool(row.latest_epochs),
+    )
+    return found._replace(gaps=tuple(sorted(map(Gap._make, row.gaps)))) if row.gaps else found

@@ -1,0 +1,160 @@
+"""`ReplicaStore` on PostgreSQL. A replica's partitions have homes, as coordinated ones do."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, EpochFloor, SourceTopic
+from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.ids import KafkaUuid
+from sqlalchemy import delete, func, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    has_id_of,
+    insert_partitions,
+    load_brokers,
+    load_topics,
+    to_uuid,
+)
+from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
+from aquifer_metadata.adapters.postgres.tables import broker, read_replica, topic, topic_partition
+from aquifer_metadata.domain import homes
+from aquifer_metadata.domain.read_replica.ports import ReplicaState
+
+_IS_USED: Final = text("""
+SELECT EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) OR EXISTS (SELECT FROM remote_store)
+  OR EXISTS (SELECT FROM remote_log_partition) OR EXISTS (SELECT FROM kafka_broker) OR EXISTS (SELECT FROM group_offset)
+""")
+_BIND: Final = text("""
+INSERT INTO read_replica VALUES (1, :source, now(), '')
+ON CONFLICT (id) DO UPDATE SET source_cluster_id = :source, reported_at = now(), report = ''
+""")
+_STATE: Final = text("""
+SELECT source_cluster_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint FROM read_replica
+""")
+_RAISE_EPOCHS: Final = text("""
+UPDATE topic_partition p SET leader_epoch = f.leader_epoch, partition_epoch = partition_epoch + 1
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[])) f (topic_id, partition, leader_epoch)
+WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch < f.leader_epoch RETURNING p.topic_id
+""")
+_OWN_DATABASE: Final = "give the replica a metadata service with an empty database, and name it in aquifer.metadata.endpoints"
+
+
+class SqlReplicaStore:
+    """Implements `ReplicaStore`."""
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+
+    async def bind(self, source_cluster_id: str) -> None:
+
+        async def work(connection: AsyncConnection) -> None:
+            own_id = (await change_log.begin(connection)).cluster_id
+            if (source := await source_of(connection)) == source_cluster_id:
+                return
+            if own_id == source_cluster_id or await connection.scalar(_IS_USED):
+                owner = f"a read replica of cluster {source}" if source else "another cluster"
+                raise InvalidConfigurationError(
+                    f"the replica's metadata service belongs to {owner}; {_OWN_DATABASE}"
+                )
+            await connection.execute(_BIND, {"source": source_cluster_id})
+
+        await self._database.write(work)
+
+    async def alter(
+        self,
+        broker_epoch: int,
+        removed: Sequence[KafkaUuid],
+        topics: Sequence[SourceTopic],
+        floors: Sequence[EpochFloor],
+    ) -> int:
+
+        async def work(connection: AsyncConnection) -> int:
+            changes = await change_log.begin(connection)
+            if (source := await source_of(connection)) is None:
+                raise InvalidConfigurationError(
+                    f"this metadata service is not that of a read replica; {_OWN_DATABASE}"
+                )
+            live = await load_brokers(connection, broker.c.alive)
+            if live and broker_epoch == max(each.broker_epoch for each in live):
+                await _remove(changes, removed)
+                await _add(changes, topics, live, source)
+            await _raise_epochs(changes, floors)
+            return await changes.finish()
+
+        version = await self._database.write_contended(work)
+        self._signal.changed(CLUSTER)
+        return version
+
+    async def report(self, report: bytes) -> None:
+        statement = update(read_replica).values(report=report, reported_at=func.now())
+        await self._database.write(lambda connection: connection.execute(statement))
+
+    async def state(self) -> ReplicaState:
+
+        async def work(connection: AsyncConnection) -> ReplicaState:
+            return ReplicaState(*(await connection.execute(_STATE)).first() or ())
+
+        return await self._database.read(work)
+
+
+async def _remove(changes: ClusterTransaction, topic_ids: Sequence[KafkaUuid]) -> None:
+    for table in (topic_partition, topic) if topic_ids else ():
+        named = has_id_of(table.c.topic_id, map(to_uuid, topic_ids))
+        deletion = delete(table).where(named).returning(table.c.topic_id)
+        changes.deleted_topic_ids.update(await changes.connection.scalars(deletion))
+
+
+async def _add(
+    changes: ClusterTransaction,
+    topics: Sequence[SourceTopic],
+    brokers: Sequence[BrokerInfo],
+    source: str,
+) -> None:
+    if not topics:
+        return
+    connection, leader = changes.connection, topic_partition.c.leader
+    wanted = {each.topic_id: each for each in topics}
+    known = await load_topics(connection, has_id_of(topic.c.topic_id, map(to_uuid, wanted)))
+    present = {each.topic_id: each.partitions for each in known}
+    counts = await connection.execute(select(leader, func.count()).group_by(leader))
+    load: Counter[int] = Counter({home: count for home, count in counts})
+    new, grown = [], []
+    for each in wanted.values():
+        before = present.get(each.topic_id, ())
+        numbers = range(len(before), each.partitions)
+        # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
+        epoch = each.leader_epoch + changes.version
+        made = homes.created(numbers, brokers, present=before, load=load)
+        made = tuple(replace(info, leader_epoch=epoch) for info in made)
+        load.update(info.leader for info in made)
+        if before:
+            grown += [(to_uuid(each.topic_id), info) for info in made]
+        else:
+            configs = {READ_REPLICA_OF: source}
+            new.append(
+                TopicInfo(topic_id=each.topic_id, name=each.name, partitions=made, configs=configs)
+            )
+    await insert_topics(changes, new)
+    if grown:
+        await insert_partitions(connection, grown)
+        changes.topic_ids.update(topic_id for topic_id, _ in grown)
+
+
+async def _raise_epochs(changes: ClusterTransaction, floors: Sequence[EpochFloor]) -> None:
+    if floors:
+        values = {
+            "topic_ids": [to_uuid(each.topic_id) for each in floors],
+            "partitions": [each.partition for each in floors],
+            "epochs": [each.leader_epoch for each in floors],
+        }
+        changes.topic_ids.update(await changes.connection.scalars(_RAISE_EPOCHS, values))

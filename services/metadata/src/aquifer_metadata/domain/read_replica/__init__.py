@@ -1,0 +1,1 @@
+"""What the metadata services of a read replica and of its source do for it."""

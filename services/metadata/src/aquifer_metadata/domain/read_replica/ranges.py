@@ -1,0 +1,59 @@
+"""Finds the tiered offsets of a partition that its leader would return."""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+
+
+class TieredEpoch(NamedTuple):
+    """What was tiered of a leader epoch.
+
+    Attributes:
+        highest_offset: Deleted segments count too.
+        first_offset: In the segments that exist; None if there are none.
+        max_timestamp_ms: Of the last of them.
+    """
+
+    leader_epoch: int
+    highest_offset: int
+    first_offset: int | None
+    max_timestamp_ms: int | None
+
+
+def served_range(
+    tiered: Sequence[TieredEpoch],
+    *,
+    start_offset: int,
+    leader_epochs: Mapping[int, int],
+    is_lineage: bool,
+) -> SourceRange:
+    """The range ends in the newest tiered epoch that the leader has kept, and before any later epoch begins.
+
+    Args:
+        tiered: Newest first.
+        start_offset: The log start offset, or the first tiered offset if that is higher.
+        leader_epochs: Start offsets of recent epochs, which need not be tiered yet.
+        is_lineage: They are consecutive epochs of the leader's log, so that one between them was given up.
+    """
+    for each in tiered:
+        epoch = each.leader_epoch
+        later = [(offset, number) for number, offset in leader_epochs.items() if number > epoch]
+        if later and is_lineage and epoch not in leader_epochs and epoch > min(leader_epochs):
+            continue
+        end, next_epoch = each.highest_offset + 1, -1
+        if later and min(later)[0] < end:
+            end, next_epoch = min(later)
+        if each.first_offset is None:
+            start_offset = max(start_offset, end)
+        elif each.first_offset >= end:
+            continue
+        if end < start_offset:
+            end, next_epoch = start_offset, -1
+        timestamp_ms = -1 if each.max_timestamp_ms is None else each.max_timestamp_ms
+        return SourceRange(start_offset, end, epoch, next_epoch, timestamp_ms)
+    # Anything that is tiered was given up.
+    end, next_epoch = min(((o, e) for e, o in leader_epochs.items()), default=(start_offset, -1))
+    if not tiered or end > start_offset:
+        return SourceRange(start_offset, start_offset)
+    return SourceRange(start_offset, start_offset, next_epoch=next_epoch)

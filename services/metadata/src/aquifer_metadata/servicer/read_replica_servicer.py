@@ -1,0 +1,106 @@
+"""gRPC adapters of ReplicaSourceService and ReadReplicaService."""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
+    ReadReplicaServiceServicer,
+    ReplicaSourceServiceServicer,
+)
+from aquifer_core.bounds.services import REQUEST_PARTITIONS, SOURCE_RANGES
+from aquifer_core.cluster_metadata.read_replica import EpochFloor
+from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert.read_replica import (
+    source_range_to_pb,
+    source_topic_from_pb,
+    source_topic_to_pb,
+)
+
+from aquifer_metadata.domain.read_replica.ports import ReplicaSource, ReplicaStore
+from aquifer_metadata.domain.topic_names import check_topic_name
+from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
+
+_PAGE: Final = 1000
+_MAX_EPOCH: Final = 1 << 30
+
+
+class ReplicaSourceServicer(ReplicaSourceServiceServicer):
+    """Serves `ReplicaSource`."""
+
+    def __init__(self, source: ReplicaSource) -> None:
+        self._source = source
+
+    async def ListSourceTopics(
+        self, request: pb.ListSourceTopicsRequest, context: object
+    ) -> AsyncIterator[pb.ListSourceTopicsResponse]:
+        found = await self._source.topics(
+            request.cluster_id and checked_cluster_id(request.cluster_id)
+        )
+        for start in range(0, len(found.topics) or 1, _PAGE):
+            yield pb.ListSourceTopicsResponse(
+                cluster_id=found.cluster_id,
+                apache_kafka=found.is_apache_kafka,
+                topics=map(source_topic_to_pb, found.topics[start : start + _PAGE]),
+            )
+
+    async def DescribeSourceRanges(
+        self, request: pb.DescribeSourceRangesRequest, context: object
+    ) -> pb.DescribeSourceRangesResponse:
+        SOURCE_RANGES.check(len(request.topic_ids))
+        if len(request.topic_ids) != len(request.partitions):
+            raise InvalidRequestError("topic_ids and partitions must have the same length")
+        ids = {each: uuid_from_pb(each, "topic_ids") for each in set(request.topic_ids)}
+        wanted = zip(map(ids.__getitem__, request.topic_ids), request.partitions, strict=True)
+        found = await self._source.ranges(list(wanted))
+        return pb.DescribeSourceRangesResponse(ranges=map(source_range_to_pb, found))
+
+
+class ReadReplicaServicer(ReadReplicaServiceServicer):
+    """Serves `ReplicaStore`."""
+
+    def __init__(self, store: ReplicaStore) -> None:
+        self._store = store
+
+    async def BindReadReplica(
+        self, request: pb.BindReadReplicaRequest, context: object
+    ) -> pb.BindReadReplicaResponse:
+        await self._store.bind(checked_cluster_id(request.source_cluster_id))
+        return pb.BindReadReplicaResponse()
+
+    async def AlterReplicaTopics(
+        self, request: pb.AlterReplicaTopicsRequest, context: object
+    ) -> pb.AlterReplicaTopicsResponse:
+        topics = list(map(source_topic_from_pb, request.topics))
+        for each in topics:
+            check_topic_name(each.name)
+            if each.partitions < 1 or not 0 <= each.leader_epoch < _MAX_EPOCH:
+                raise InvalidRequestError(f"{each.name} has no partition, or an invalid epoch")
+        REQUEST_PARTITIONS.check(sum(each.partitions for each in topics))
+        version = await self._store.alter(
+            request.broker_epoch,
+            [uuid_from_pb(each, "removed_topic_ids") for each in request.removed_topic_ids],
+            topics,
+            [
+                EpochFloor(uuid_from_pb(each.topic_id, "floors"), each.partition, each.leader_epoch)
+                for each in request.floors
+            ],
+        )
+        return pb.AlterReplicaTopicsResponse(version=version)
+
+    async def ReportReadReplica(
+        self, request: pb.ReportReadReplicaRequest, context: object
+    ) -> pb.ReportReadReplicaResponse:
+        await self._store.report(request.report.SerializeToString())
+        return pb.ReportReadReplicaResponse()
+
+    async def DescribeReadReplica(
+        self, request: pb.DescribeReadReplicaRequest, context: object
+    ) -> pb.DescribeReadReplicaResponse:
+        state = await self._store.state()
+        return pb.DescribeReadReplicaResponse(
+            source_cluster_id=state.source_cluster_id,
+            report=pb.ReadReplicaReport.FromString(state.report),
+            age_ms=state.age_ms,
+        )
