@@ -37,7 +37,7 @@ x-broker: &broker
       condition: service_healthy
 
 services:
-  postgres:
+  postgres: &postgres
     <<: *process
     image: postgres:18.1-bookworm
     environment:
@@ -250,6 +250,57 @@ services:
       <<: *health
       test: [CMD, nc, -z, 127.0.0.1, "9192"]
 
+  # `docker compose --profile replica up --build --wait`: a read replica of the brokers, or of Apache Kafka (docs/use/read-replicas.md).
+  replica-1:
+    <<: *broker
+    profiles: [replica]
+    command:
+      - /etc/aquifer/server.properties
+      - --read-replica-of=${AQUIFER_REPLICA_OF:-auto}
+      - --topics=${AQUIFER_REPLICA_TOPICS:-.*}
+      - --override=aquifer.metadata.endpoints=replica-metadata:7200
+      - --override=auto.create.topics.enable=false
+      - --override=min.insync.replicas=1
+      - --override=advertised.listeners=INTERNAL://replica-1:19092,REPLICATION://replica-1:19093,EXTERNAL://${AQUIFER_HOST:-localhost}:9292
+      - --override=aquifer.broker.log.service.advertised=replica-1:7400
+    volumes:
+      - *broker-properties
+    ports:
+      - "${AQUIFER_BIND:-127.0.0.1}:9292:9092"
+    depends_on:
+      replica-metadata:
+        condition: service_healthy
+      manager:
+        condition: service_healthy
+
+  # Has the replica's brokers, groups, users and ACLs.
+  replica-metadata:
+    <<: *process
+    image: aquifer/metadata:${AQUIFER_VERSION:-dev}
+    pull_policy: never
+    profiles: [replica]
+    environment:
+      AQUIFER_METADATA_GRPC__LISTEN: 0.0.0.0:7200
+      AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@replica-postgres:5432/aquifer
+      PGPASSWORD: ${AQUIFER_POSTGRES_PASSWORD:-aquifer-local}
+      AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
+      AQUIFER_METADATA_LOG__FORMAT: json
+    ports:
+      - "${AQUIFER_BIND:-127.0.0.1}:7250:7200"
+    healthcheck:
+      <<: *health
+      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7200"]
+    depends_on:
+      replica-postgres:
+        condition: service_healthy
+
+  replica-postgres:
+    <<: *postgres
+    profiles: [replica]
+    volumes:
+      - replica-postgres:/var/lib/postgresql
+    ports: []
+
   # It waits for nothing, because it is most useful while a service is down.
   console:
     <<: *process
@@ -352,4 +403,4 @@ services:
       jaeger:
         condition: service_healthy
 
-volumes: {postgres: {}, minio: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, kafka: {}, prometheus: {}}
+volumes: {postgres: {}, minio: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, kafka: {}, replica-postgres: {}, prometheus: {}}

@@ -95,6 +95,23 @@ externalClients:
   # A Secret with tls.crt and tls.key for *.<domain>. If empty, the certificate of `tls` must have that name.
   tlsSecret: ""
 
+# Makes this release a read replica of another one; see docs/use/read-replicas.md. It needs a database of its own,
+# broker.enabled and broker.stateless, and no object store.
+readReplica:
+  # The source's cluster id, or auto; empty for no replica.
+  of: ""
+  # A regular expression for whole topic names.
+  topics: ".*"
+  # The source's services, as host:port.
+  metadata: ""
+  storage: ""
+  manager: ""
+  # A Secret with the source's `ca.crt`, and a `token` that has the role replica there.
+  existingSecret: ""
+  # The source's tls.serverName and tls.clientAuth. For the latter, the Secret also has tls.crt and tls.key.
+  serverName: aquifer
+  clientAuth: false
+
 # OTLP/gRPC collector, such as http://otel-collector:4317.
 otlpEndpoint: ""
 clusterDomain: cluster.local
@@ -134,8 +151,10 @@ metadata:
   resources:
     requests: {cpu: 250m, memory: 256Mi}
 
-# Deployed only with the brokers: Apache Kafka has its own RemoteLogManager.
+# Deployed with the brokers: Apache Kafka has its own RemoteLogManager.
 manager:
+  # Deploy it without them too, for a read replica of Apache Kafka.
+  forReplicas: false
   replicas: 2
   maxUnavailable: 1
   minReadySeconds: 70

@@ -1,15 +1,16 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each
+python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far` and `kafka`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka` and `replica`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.
@@ -46,6 +47,7 @@ from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.new_broker import measure as measure_new_broker
 from bench.pauses import measure as measure_pauses
+from bench.replica import PARTS as REPLICA_PARTS
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.storage import measure as measure_storage
@@ -82,6 +84,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
+    "replica": dict(REPLICA_PARTS),
     "everyday": {part: partial(everyday.measure, [part]) for part in everyday.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
@@ -102,6 +105,7 @@ LONG = frozenset(
         "growth",
         "manager",
         "merge",
+        "replica",
         "stores",
         "tracing",
         "transactions",

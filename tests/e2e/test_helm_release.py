@@ -1,10 +1,16 @@
 """Every process starts with the chart's rendered settings, passes its probes and does the main job."""
 
+import asyncio
+import base64
 import re
+from dataclasses import replace
 
 import aiohttp
 import pytest
+from aquifer_standalone.stack import STATELESS
 from aquifer_standalone.supervisor import Supervisor
+from confluent_kafka.admin import AdminClient, NewTopic
+from fixtures.clients.kafka_traffic import Puller, produce, records_of
 from fixtures.deployment.helm import (
     DOMAIN,
     HOST_ANNOTATION,
@@ -16,6 +22,7 @@ from fixtures.deployment.helm import (
 from fixtures.deployment.main_job import aquifer_command, run_coordinated_job, run_main_job, succeed
 from fixtures.deployment.port_map import PortMap
 from fixtures.polling import eventually
+from fixtures.stack.suite import quick_settings, running_suite
 
 PORTS = {"storage": 7100, "metadata": 7200, "manager": 7300, "bootstrap": 9092, "console": 7900}
 EXTERNAL = {"domain": "kafka.test", "annotations": {HOST_ANNOTATION: "$(HOST)"}}
@@ -110,3 +117,54 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 assert not re.findall(
                     '.*(?:unknown_key|"enforced": true).*', process.log_file.read_text()
                 )
+
+
+@pytest.mark.timeout(600)
+async def test_a_read_replica_with_credentials_of_its_own(tmp_path, database_dsn):
+    settings = quick_settings(
+        tmp_path / "source",
+        coordinators=1,
+        broker=dict(STATELESS),
+        metadata={"AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000"},
+    )
+    services = {name: f"source:{PORTS[name]}" for name in ("metadata", "storage", "manager")}
+    manifests = render(
+        database={"dsn": database_dsn},
+        s3={},
+        metadata={"replicas": 1},
+        broker={"enabled": True, "stateless": True, "replicas": 1},
+        statelessBroker={"namedReplicas": 0},
+        readReplica={
+            "of": "auto",
+            "existingSecret": "access",
+            "serverName": "localhost",
+            "clientAuth": True,
+            **services,
+        },
+    )
+    options, security = client_security(manifests, tmp_path)
+    with running_suite(replace(settings, secure=True)) as suite, PortMap() as network:
+        stack, theirs = suite.stack, suite.stack.credentials
+        pem = theirs.pem_file("client")
+        files = {"ca.crt": theirs.ca_file, "token": theirs.token_file("replica")}
+        files |= {"tls.crt": pem, "tls.key": pem}
+        data = {name: base64.b64encode(file.read_bytes()) for name, file in files.items()}
+        manifests["Secret", "access"] = {"data": data}
+        network.addresses |= {at: stack.address(name) for name, at in services.items()}
+        admin = AdminClient({"bootstrap.servers": stack.bootstrap, **theirs.librdkafka()})
+        new = NewTopic("old", 1, config={"segment.ms": "1000"})
+        await asyncio.wrap_future(admin.create_topics([new])["old"])
+        written = produce(stack.bootstrap, "old", records_of(20), **theirs.librdkafka())
+        kubelet = LocalKubelet(manifests, network, tmp_path)
+        [job] = map(kubelet.process, pods(manifests, ["Job"]))
+        await succeed(("env", *(f"{key}={value}" for key, value in job.env.items()), *job.argv))
+        async with Supervisor(map(kubelet.process, pods(manifests)), data_dir=tmp_path):
+            bootstrap, metadata, console = (
+                network.addresses[f"aquifer-{name}.{DOMAIN}:{PORTS[name]}"]
+                for name in ("bootstrap", "metadata", "console")
+            )
+            with Puller(bootstrap, "old", **security) as puller:
+                assert await asyncio.to_thread(puller.pull, 20) == written
+            await succeed(aquifer_command(lambda _: metadata, *options)("status"))
+            token = secret_data(manifests, "aquifer-credentials")["viewer.token"]
+            await check_console(console, token)

@@ -26,9 +26,11 @@ from fixtures.deployment.compose import (
 from fixtures.deployment.members import ROOT
 
 _BROKERS = sorted(name for name in SERVICES if name.startswith("broker-"))
+_NODES = [*_BROKERS, "replica-1"]
 _SETTINGS = {
     "storage": (StorageSettings, "AQUIFER_STORAGE_"),
     "metadata": (MetadataSettings, "AQUIFER_METADATA_"),
+    "replica-metadata": (MetadataSettings, "AQUIFER_METADATA_"),
     "manager": (ManagerSettings, "AQUIFER_MANAGER_"),
     "coordinator": (CoordinatorSettings, "AQUIFER_COORDINATOR_"),
 }
@@ -77,10 +79,10 @@ def test_a_health_check_of_ours_asks_the_port_that_is_listened_on(name: str) -> 
     if "aquifer_rpc.health_check" not in test:
         return
     port = test[-1].rpartition(":")[2]
-    if name in _BROKERS:
+    if name in _NODES:
         assert _broker_config(name).values["aquifer.broker.log.service.listener"].endswith(port)
     else:
-        listen = SERVICES[name]["environment"][f"AQUIFER_{name.upper()}_GRPC__LISTEN"]
+        listen = SERVICES[name]["environment"][f"{_SETTINGS[name][1]}GRPC__LISTEN"]
         assert listen == f"0.0.0.0:{port}"
 
 
@@ -173,7 +175,7 @@ def test_secrets_come_from_variables_with_a_local_default(name: str) -> None:
 @every_service
 def test_addresses_name_services_of_the_file(name: str) -> None:
     texts = [str(each) for each in (SERVICES[name].get("environment") or {}).values()]
-    if name in _BROKERS:
+    if name in _NODES:
         texts += [str(value) for value in _broker_config(name).properties.values()]
     for host, port in re.findall(r"(?<![\w.-])([a-z][\w-]+):(\d{4,5})\b", " ".join(texts)):
         assert host in SERVICES or host == "localhost", f"{host}:{port}"
@@ -228,7 +230,15 @@ def test_the_broker_knows_every_key_of_its_configuration(name: str) -> None:
     assert config.node_id == int(name.removeprefix("broker-"))
 
 
-@pytest.mark.parametrize("name", _BROKERS)
+def test_the_replica_has_its_own_metadata_service_and_reads_the_others() -> None:
+    config = _broker_config("replica-1")
+    assert config.unknown_keys == ()
+    assert config.properties["aquifer.read.replica.of"] == "auto"
+    assert config.properties["aquifer.metadata.endpoints"] == "replica-metadata:7200"
+    assert config.properties["remote.log.metadata.endpoints"] == "metadata:7200"
+
+
+@pytest.mark.parametrize("name", _NODES)
 def test_advertised_broker_addresses_are_reachable(name: str) -> None:
     config = _broker_config(name)
     listening = {each.name: each.port for each in config.listeners}
@@ -321,6 +331,11 @@ def _broker_config(name: str) -> BrokerConfig:
     service = SERVICES[name]
     [mount] = [each for each in service["volumes"] if each.split(":")[1] == service["command"][0]]
     properties = load_properties(Path(ROOT / mount.split(":")[0]))
-    overrides = [text.removeprefix("--override=") for text in service["command"][1:]]
+    flags = {
+        "--override=": "",
+        "--read-replica-of=": "aquifer.read.replica.of=",
+        "--topics=": "aquifer.read.replica.topics=",
+    }
+    overrides = [re.sub(r"^--[\w-]+=", lambda m: flags[m[0]], e) for e in service["command"][1:]]
     properties.update(parse_override(resolved(text)) for text in overrides)
     return BrokerConfig.parse(properties)

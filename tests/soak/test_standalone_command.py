@@ -6,6 +6,7 @@ import sys
 import urllib.request
 
 import pytest
+from confluent_kafka.admin import AdminClient
 from fixtures.clients.kafka_clients import consume, produce
 
 pytestmark = pytest.mark.timeout(900)
@@ -71,3 +72,21 @@ def test_a_retired_broker_stays_away_and_an_added_one_returns(folders):
 
     first.do("add-broker", "--stateless")
     assert [each["state"] for each in first.aquifer("brokers", "list")["brokers"]] == ["up", "up"]
+
+
+def test_a_read_replica_is_kept_with_the_folder(folders):
+    folder, _ = folders
+    options = ("--brokers=1", "--stateless", "--port-offset=4000", "--replica-topics=old.*")
+    assert "127.0.0.1:13292" in folder.do("up", "--read-replica", *options)
+    for name in ("old", "other"):
+        folder.aquifer("topics", "create", name, "--config=segment.ms=1000")
+    produce(folder.state["bootstrap_servers"], "old", [b"replayed"])
+    folder.do("down")
+    folder.do("up")
+    replica = folder.state["replica_bootstrap_servers"]
+    assert list(AdminClient({"bootstrap.servers": replica}).list_topics(timeout=60).topics) == [
+        "old"
+    ]
+    assert consume(replica, "old", 1)[0].value() == b"replayed"
+    with urllib.request.urlopen(folder.state["replica_console"], timeout=60) as page:
+        assert b"Read replica" in page.read()

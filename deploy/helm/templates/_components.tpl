@@ -3,9 +3,11 @@
 {{/* The deployed components, separated by spaces. Takes $. */}}
 {{- define "aquifer.components" -}}
 {{- $broker := .Values.broker -}}
-storage metadata
-{{- if $broker.enabled }} manager
-{{- if (.Values.coordinator).enabled }} coordinator{{ end }}
+{{- $isReplica := (.Values.readReplica).of -}}
+{{ if not $isReplica }}storage {{ end }}metadata
+{{- if and (not $isReplica) (or $broker.enabled .Values.manager.forReplicas) }} manager{{ end }}
+{{- if $broker.enabled }}
+{{- if and (not $isReplica) (.Values.coordinator).enabled }} coordinator{{ end }}
 {{- if not $broker.stateless }} broker{{ end }}
 {{- if or $broker.stateless (.Values.statelessBroker).enabled }}
 {{- if ne (toString (.Values.statelessBroker).replicas) "0" }} stateless{{ end }}

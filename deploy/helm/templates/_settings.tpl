@@ -118,13 +118,17 @@ DATABASE__AUTO_MIGRATE: {{ not .Values.migration.enabled }}
 DATA_DIR: /var/lib/aquifer/data/manager
 STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
+{{- if .Values.broker.enabled }}
 DELETION_FAILURE_BOOTSTRAP_SERVERS: {{ include "aquifer.address" (list . "bootstrap") }}
+{{- end }}
 {{- with include "aquifer.clientSecurity" . | fromYaml }}
 STORAGE__PROPERTIES: {{ toJson . | quote }}
 METADATA__PROPERTIES: {{ toJson . | quote }}
+{{- if $.Values.broker.enabled }}
 {{- $kafka := dict "security.protocol" "SASL_SSL" "sasl.mechanism" "SCRAM-SHA-512" "sasl.username" "manager" "ssl.ca.location" "/etc/aquifer/tls/ca.crt" }}
 DELETION_FAILURE_CLIENT_PROPERTIES: {{ toJson $kafka | quote }}
 DELETION_FAILURE_CLIENT_PROPERTIES__SASL.PASSWORD: {name: {{ include "aquifer.credentialsSecret" $ | quote }}, key: manager.password}
+{{- end }}
 {{- end }}
 {{- include "aquifer.clientSecurityVariables" (list . "BROKER_CLIENT") }}
 {{- end }}
@@ -145,9 +149,11 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- $hosts := list $name $qualified (print $qualified ".svc") (include "aquifer.host" $console) -}}
 LISTEN: 0.0.0.0:{{ include "aquifer.port" $console }}
 ALLOW_HOST: {{ concat $hosts (.Values.console.allowedHosts | default list) | join "," | quote }}
+{{- if include "aquifer.deployed" (list . "storage") }}
 STORAGE: {{ include "aquifer.address" (list . "storage") }}
+{{- end }}
 METADATA: {{ include "aquifer.address" (list . "metadata") }}
-{{- if .Values.broker.enabled }}
+{{- if include "aquifer.deployed" (list . "manager") }}
 MANAGER: {{ include "aquifer.managers" . }}
 {{- end }}
 {{- with .Values.console.traceViewer }}
@@ -235,6 +241,9 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- else -}}
 {{- $_ := set $properties "aquifer.shutdown.isr.wait.ms" 480000 -}}
+{{- end -}}
+{{- if ((first .).Values.readReplica).of -}}
+{{- $properties = merge (include "aquifer.replicaProperties" (first .) | fromYaml) $properties -}}
 {{- end -}}
 {{- range $key, $value := (include "aquifer.values" . | fromJson).config -}}
 {{- $_ := set $properties $key $value -}}

@@ -5,6 +5,8 @@
 {{- range $key, $_ := $own.config }}
 {{- if has $key (list "node.id" "broker.id" "aquifer.broker.log.service.advertised") }}
 {{- fail (printf "remove %s from %s.config: the chart sets it for each pod" $key $section) }}
+{{- else if hasPrefix "aquifer.read.replica." $key }}
+{{- fail (printf "remove %s from %s.config: set the values under readReplica" $key $section) }}
 {{- else if eq $key "broker.stateless" }}
 {{- fail (printf "remove broker.stateless from %s.config: set the value broker.stateless or statelessBroker.enabled" $section) }}
 {{- end }}
@@ -18,7 +20,7 @@
 {{- end }}
 
 {{- if or $broker.stateless $stateless.enabled }}
-{{- if not (include "aquifer.deployed" (list . "coordinator")) }}
+{{- if not (or (.Values.readReplica).of (include "aquifer.deployed" (list . "coordinator"))) }}
 {{- fail "stateless brokers need broker.enabled=true and coordinator.enabled=true" }}
 {{- end }}
 {{- $own := $stateless.config | default dict }}

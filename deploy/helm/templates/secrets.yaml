@@ -3,12 +3,13 @@
 {{- fail "set exactly one of database.existingSecret and database.dsn" }}
 {{- end }}
 {{- $s3 := .Values.s3 }}
-{{- $store := include "aquifer.store" . }}
+{{- $store := "" }}
+{{- if not (.Values.readReplica).of }}{{ $store = include "aquifer.store" . }}{{ end }}
 {{- $inline := and (eq $store "s3") (or $s3.accessKey $s3.secretKey) }}
 {{- range $other, $own := omit (pick .Values "s3" "gcs" "azure") $store }}
 {{- range $key := list "endpoint" "existingSecret" "accessKey" }}
 {{- if get $own $key }}
-{{- fail (printf "remove %s.%s: the release uses the store under %s" $other $key $store) }}
+{{- fail (printf "remove %s.%s: the release uses the store %s" $other $key (empty $store | ternary "of its source" (print "under " $store))) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -12,6 +12,7 @@
 {{- $external := ternary ($.Values.externalClients | default dict) dict $broker }}
 {{- $dnsWaitSeconds := eq $name "named" | ternary (int $.Values.broker.minReadySeconds) 0 }}
 {{- $readsNode := and $broker (include "aquifer.readsNodes" $) }}
+{{- $sourceSecret := and $broker ($.Values.readReplica).existingSecret }}
 {{- $gcsSecret := and (eq $program "storage") ($.Values.gcs).existingSecret }}
 {{- /* Clients find these pods in DNS, and budgets do not wait for minReadySeconds. */}}
 {{- $lingerSeconds := has $program (list "storage" "metadata") | ternary (int $own.minReadySeconds) 0 }}
@@ -159,6 +160,9 @@ spec:
             {{- if $external.tlsSecret }}
             - {name: external, mountPath: /etc/aquifer/external, readOnly: true}
             {{- end }}
+            {{- if $sourceSecret }}
+            - {name: source, mountPath: /etc/aquifer/source, readOnly: true}
+            {{- end }}
             {{- if $gcsSecret }}
             - {name: gcs, mountPath: /etc/aquifer/gcs, readOnly: true}
             {{- end }}
@@ -178,6 +182,9 @@ spec:
         {{- if $readsNode }}{{ include "aquifer.zoneVolumes" $ | nindent 8 }}{{ end }}
         {{- with $external.tlsSecret }}
         - {name: external, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+        {{- with $sourceSecret }}
+        - {name: source, secret: {secretName: {{ quote . }}}}
         {{- end }}
         {{- with $gcsSecret }}
         - {name: gcs, secret: {secretName: {{ quote . }}, items: [{key: credentials.json, path: credentials.json}]}}

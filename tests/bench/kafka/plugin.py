@@ -65,17 +65,18 @@ async def measure() -> Mapping[str, float]:
 
 
 @asynccontextmanager
-async def running_sides(relay=None, peer_properties=None):
+async def running_sides(relay=None, peer_properties=None, *, names=None, properties=None):
     """Yield the stack and the sides that can run here, all reaching the store through the relay if given."""
+    common = {**_QUICK, **(properties or {})}
     try:
         kafka = KafkaSettings(
-            installation=await install(), plugin=await plugin_jar(), properties=_QUICK, jvm=_JVM
+            installation=await install(), plugin=await plugin_jar(), properties=common, jvm=_JVM
         )
     except KafkaUnavailableError as error:
         Console(stderr=True).print(f"kafka is left out: {error}")
         yield None, []
         return
-    names = os.environ.get("AQUIFER_BENCH_SIDES", "kafka,peer,broker").split(",")
+    names = names or os.environ.get("AQUIFER_BENCH_SIDES", "kafka,peer,broker").split(",")
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="aquifer-bench-")))
         suite = Stack(
@@ -94,7 +95,7 @@ async def running_sides(relay=None, peer_properties=None):
         await stack.enter_async_context(suite)
         sides = [_plugin(suite)] if "kafka" in names else []
         if "peer" in names:
-            peer = replace(kafka, properties={**_QUICK, **(peer_properties or {})})
+            peer = replace(kafka, properties={**common, **(peer_properties or {})})
             sides += await stack.enter_async_context(_peer(suite, peer, target, folder / "peer"))
         if "broker" in names:
             sides.append(_broker(suite))

@@ -16,9 +16,10 @@ from aquifer_standalone.stack import BUCKET
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.apache_kafka.cluster import kafka_stack_settings
-from fixtures.clients.kafka_traffic import Puller
+from fixtures.clients.kafka_traffic import Puller, produce, records_of
 from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
 from fixtures.polling import eventually
+from fixtures.stack.read_replica import running_replica
 from fixtures.stack.traces import (
     assert_routine_work_left_only_failures,
     assert_steps_find_one_another,
@@ -48,7 +49,9 @@ async def assert_logs_are_clean(suite):
     """No process was refused a call, and no secret is in a log or a trace."""
     stack, credentials = suite.stack, suite.stack.credentials
     logs = "".join(map(suite.log_text, suite.pids()))
-    assert not re.findall(r".*principal (?:broker|coordinator|manager|storage) has role.*", logs)
+    assert not re.findall(
+        r".*principal (?:broker|coordinator|manager|replica|storage) has role.*", logs
+    )
     settings = credentials.grpc_client("broker")
     async with ClusterMetadataClient.connect(
         stack.address("metadata"), settings=settings
@@ -117,6 +120,26 @@ async def test_a_transaction_is_traced_through_the_coordinator(secure_suite):
     ):
         await secure_suite.wait_for_trace(lambda trace, e=(caller, called): e in trace.edges())
     await asyncio.wrap_future(admin.delete_topics(["txn"])["txn"])
+    await assert_logs_are_clean(secure_suite)
+
+
+async def test_a_read_replica_with_its_own_role_and_groups(secure_suite):
+    stack, security = secure_suite.stack, secure_suite.stack.credentials.librdkafka()
+    admin = AdminClient({"bootstrap.servers": stack.bootstrap, **security})
+    new = NewTopic("replayed", 1, config=COORDINATED | {"segment.ms": "1000"})
+    await asyncio.wrap_future(admin.create_topics([new])["replayed"])
+    written = await asyncio.to_thread(
+        produce, stack.bootstrap, "replayed", records_of(20), **security
+    )
+    async with running_replica(secure_suite, topics="replayed") as replica:
+        client = AdminClient({"bootstrap.servers": replica.bootstrap, **security})
+        await eventually(lambda: "replayed" in client.list_topics(timeout=60).topics)
+        with Puller(replica.bootstrap, "replayed", **security) as puller:
+            assert await asyncio.to_thread(puller.pull, 20) == written
+        await succeed(command_of(stack)("status", f"--metadata={replica.metadata}"))
+        for name in ("replica-1", "replica-metadata"):
+            assert "PERMISSION_DENIED" not in secure_suite.log_text(name)
+    await asyncio.wrap_future(admin.delete_topics(["replayed"])["replayed"])
     await assert_logs_are_clean(secure_suite)
 
 

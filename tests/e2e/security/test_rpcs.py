@@ -96,6 +96,13 @@ def test_a_coordinator_reaches_only_its_journal_and_transaction_states():
     }
 
 
+def test_a_read_replica_only_reads_tiered_segments_and_their_places():
+    for name, method in METHODS.items():
+        if name.startswith("/aquifer") and Role.REPLICA in RULES[name].roles:
+            assert re.match("Get|List|Describe|Find|Fetch|PlanFetch", method.name), name
+            assert not re.search("Wal|Journal|Group|Access|Transaction|ClusterMeta", name), name
+
+
 def test_deletions_and_operator_only_calls_are_audited():
     for name, rule in RULES.items():
         if re.search("Delete|Remove|Release", name) or rule.roles == {Role.OPERATOR}:
@@ -136,7 +143,7 @@ async def test_no_port_serves_a_caller_without_a_certificate(secure_stack, port)
             assert await call.code() is StatusCode.UNAVAILABLE
 
 
-@pytest.mark.parametrize("role", [each for each in Role if each is not Role.COORDINATOR])
+@pytest.mark.parametrize("role", sorted(set(Role) - {Role.COORDINATOR, Role.REPLICA}))
 async def test_only_brokers_read_incarnations(secure_stack, role):
     settings = secure_stack.credentials.grpc_client(role)
     async with connect(secure_stack.address("metadata"), settings=settings) as channel:

@@ -13,6 +13,7 @@ from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S, running_cluster
 from history.operations.actions import add_convertible_topic, convert, finish_conversion, trim
 from history.operations.applications import AGE_MS, INPUT, RESULTS
+from history.operations.backfills import backfill, check_replica, start_replica, stop_replica
 from history.operations.remedies import Operator
 from history.operations.site import KEEP_ALL, SHAPES, Site
 
@@ -64,6 +65,9 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
                     if any(each.operation is convert for each in steps):
                         await finish_conversion(site)
                     await _check(site, number)
+                    for each in steps:
+                        if each.operation is backfill:
+                            await check_replica(site, each.seed)
                     await trim(site)
                 except* (AssertionError, ProcessFailedError) as stuck:
                     cluster.report("did not recover", list(map(str, stuck.exceptions)))
@@ -85,12 +89,15 @@ async def _carry_out(site, steps):
     for each in steps:
         if each.operation is convert:
             await add_convertible_topic(site, random.Random(each.seed))
+        elif each.operation is backfill:
+            await start_replica(site)
     async with asyncio.TaskGroup() as group:
         for each in steps:
             if each.target != "database":
                 group.create_task(each.run(site))
     for each in steps:
         if each.target == "database":
+            await stop_replica(site)
             await each.run(site)
 
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from history import coordinators, faults
 from history.cluster import LEASE_S
-from history.operations import actions, disasters, rewrites
+from history.operations import actions, backfills, disasters, rewrites
 from history.operations.applications import INPUT, RESULTS
 from history.operations.site import SHAPES, topics_of
 
@@ -29,6 +29,7 @@ _CHANCES = {
     "services": 0.5,
     "database": 0.25,
     "new topic": 0.15,
+    "replica": 0.3,
 }
 # Each with its weight and its kind of target.
 _OPERATIONS = (
@@ -45,6 +46,7 @@ _OPERATIONS = (
     (actions.lose_segment_object, 4, "topic"),
     (actions.lose_wal_file, 3, "topic"),
     (actions.convert, 1, "new topic"),
+    (backfills.backfill, 1, "replica"),
     (actions.cut_standby_from_storage, 1, "coordinators"),
     (disasters.lose_database, 4, "database"),
     (disasters.roll_database_back, 3, "database"),

@@ -55,6 +55,7 @@ class Site:
         self.added = {}
         self.convertible = []
         self.to_scrub = set()
+        self.replica, self.replicas_started = None, 0
 
     def child(self, name):
         return self.cluster.supervisor.child(name)

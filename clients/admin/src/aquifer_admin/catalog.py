@@ -22,7 +22,7 @@ COMMANDS: Final = {
     "topics": "List, describe, create, change and delete topics.",
     "segments": "List, describe, verify, rewrap and warm remote segments.",
     "partitions": "Tiering of partitions: offsets, lag, tasks.",
-    "groups": "List and describe groups, and reset their offsets.",
+    "groups": "List and describe groups, and reset or copy their offsets.",
     "transactions": "End the hanging transactions that `aquifer status` reports.",
     "brokers": "List brokers with their load, and retire them.",
     "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",

@@ -233,10 +233,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager)
         )
-        kafka = _serve_other_clusters(server, database, signal)
-        await stack.enter_async_context(
-            SupervisedLoop("Kafka health", KafkaGauges(kafka.brokers).record, interval_s=10.0)
-        )
+        for loop in _serve_other_clusters(server, database, signal):
+            await stack.enter_async_context(loop)
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
         await stack.enter_async_context(
             SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
@@ -339,14 +337,17 @@ def _serve_conversions(
 
 def _serve_other_clusters(
     server: GrpcServer, database: Database, signal: ChangeSignal
-) -> KafkaClusterServicer:
+) -> list[SupervisedLoop]:
     """Apache Kafka and read replicas."""
-    source, own = SqlReplicaSource(database), SqlReplicaStore(database, signal)
+    source, own = SqlReplicaSource(database), ReadReplicaServicer(SqlReplicaStore(database, signal))
     server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
-    server.add(add_ReadReplicaServiceServicer_to_server, ReadReplicaServicer(own))
+    server.add(add_ReadReplicaServiceServicer_to_server, own)
     kafka = KafkaClusterServicer(SqlKafkaClusters(database))
     server.add(add_KafkaClusterServiceServicer_to_server, kafka)
-    return kafka
+    return [
+        SupervisedLoop("Kafka health", KafkaGauges(kafka.brokers).record, interval_s=10.0),
+        SupervisedLoop("replica health", own.record_findings, interval_s=10.0),
+    ]
 
 
 def _history_loops(

@@ -35,7 +35,7 @@ _BROKER = (
 _OF_KAFKA = tuple(each for each in _BROKER if each.key not in ("stateless", "homes"))
 
 
-@command(app, "list", asks_kafka=True)
+@command(app, "list", asks_kafka=True, on_replica=True)
 async def list_brokers(session: Session) -> Report:
     """List the brokers by rack, with their replicas, leaders, coordinated partitions and bytes."""
     snapshot = await session.metadata.snapshot()

@@ -1,4 +1,4 @@
-"""`aquifer groups`: list and describe classic, consumer and share groups, and reset their offsets."""
+"""`aquifer groups`: list and describe classic, consumer and share groups, and reset or copy their offsets."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
@@ -11,6 +11,7 @@ from rich.console import RenderableType
 
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, PartitionKey, by_topic, connect
 from aquifer_admin.kafka.failures import whole
+from aquifer_admin.kafka.group_copy import plan_copy
 from aquifer_admin.kafka.groups import (
     Group,
     Member,
@@ -43,7 +44,9 @@ from aquifer_admin.terminal.kafka_options import (
 from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 
-app = typer.Typer(help="List and describe groups, and reset their offsets.", no_args_is_help=True)
+app = typer.Typer(
+    help="List and describe groups, and reset or copy their offsets.", no_args_is_help=True
+)
 
 _ERRORS_SHOWN: Final = 10
 
@@ -200,6 +203,50 @@ async def reset_group(
         if write:
             await apply_reset(cluster, group, plan)
     return _reset_report(group, plan, written=write)
+
+
+@command(app, "copy")
+async def copy_group(
+    session: Session,
+    group_id: GroupArgument,
+    *,
+    to: Annotated[
+        str, typer.Option(metavar="HOST:PORT[,...]", help="Brokers of the replica's source.")
+    ],
+    to_command_config: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="The login at the source. Default: that at the replica."),
+    ] = None,
+    topic: Annotated[
+        list[str] | None,
+        typer.Option(help="Repeatable. Default: the topics in which the group has offsets."),
+    ] = None,
+    rewind: Annotated[
+        bool,
+        typer.Option("--rewind", help="Also move offsets back that are further at the source."),
+    ] = False,
+    write: Annotated[bool, typer.Option("--apply", help="Change the offsets.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
+    ] = False,
+    bootstrap: BootstrapOption = None,
+    command_config: ConfigOption = None,
+    kafka_property: PropertyOption = None,
+) -> Report:
+    """Copy a stopped group's offsets from a read replica to its source. Nothing changes without --apply."""
+    at_most_one({"--apply": write, "--dry-run": dry_run})
+    here = _settings(bootstrap, command_config, kafka_property)
+    login = (to_command_config, None) if to_command_config else (command_config, kafka_property)
+    async with connect(session, here) as replica, connect(session, _settings(to, *login)) as source:
+        plan = await plan_copy(replica, source, group_id, topics=topic, rewind=rewind)
+        if write:
+            await plan.apply(source)
+    rows: list[Document] = list(map(asdict, plan.offsets))
+    parts = [table("Copied" if write else "Dry run; nothing changes without --apply", _RESET, rows)]
+    if not all(each.is_committed for each in plan.offsets):
+        parts.append("A partition in which the group has no offset gets its log start.")
+    document: Document = {"group": group_id, "applied": write, "partitions": rows}
+    return Report(document=document, body=stacked(*parts))
 
 
 def _settings(

@@ -10,9 +10,11 @@ from rich.console import RenderableType
 
 from aquifer_admin.apache.view import ApacheCluster
 from aquifer_admin.health.processes import ServiceState, State
+from aquifer_admin.health.read_replica import ReplicaState
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.moves.load import apache_broker_loads
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.values import as_time
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
@@ -85,6 +87,13 @@ _UNHEALTHY = (
     Column(key="waiting_for", header="WAITING FOR"),
     Column(key="failed_disks", header="FAILED DISKS"),
 )
+_REPLICA_LAG = (
+    Column(key="topic", header="TOPIC", wraps=True),
+    Column(key="partitions", header="PARTITIONS", justify="right"),
+    Column(key="offsets_behind", header="OFFSETS BEHIND", justify="right"),
+    Column(key="unknown_partitions", header="END UNKNOWN", justify="right"),
+    Column(key="tiered_until_ms", header="TIERED UNTIL", show=as_time),
+)
 _PARTITIONS = (
     Column(key="topics", header="TOPICS"),
     Column(key="partitions", header="PARTITIONS"),
@@ -102,7 +111,7 @@ _PARTITIONS = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "status", asks_kafka=True)(status)
+    command(app, "status", asks_kafka=True, on_replica=True)(status)
 
 
 async def status(session: Session) -> Report:
@@ -126,6 +135,7 @@ async def status(session: Session) -> Report:
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
         "unhealthy_partitions": list(map(asdict, health.unhealthy)),
         "moves": list(map(asdict, health.moves)),
+        "read_replica": health.replica and _replica_document(health.replica),
     }
     verdict = (
         "Everything is up."
@@ -144,6 +154,20 @@ def _cluster_document(cluster: ApacheCluster) -> Document:
         for each in apache_broker_loads(cluster)
     ]
     return {"cluster_id": cluster.cluster_id, "asked": cluster.is_asked, "brokers": brokers}
+
+
+def _replica_document(replica: ReplicaState) -> Document:
+    return {key: value for key, value in asdict(replica).items() if key != "findings"}
+
+
+def _replica_tables(replica: ReplicaState) -> Iterator[RenderableType]:
+    lags = [*replica.topics[:_MAX_ROWS], *filter(None, [replica.total])]
+    rows = [asdict(each) | {"topic": each.topic or "(all)"} for each in lags]
+    yield table("Behind the source", _REPLICA_LAG, rows)
+    yield (
+        f"This is a read replica of cluster {replica.source_cluster_id},"
+        f" compared with it {as_duration(replica.age_ms)} ago."
+    )
 
 
 def _service_document(service: ServiceState) -> Document:
@@ -179,7 +203,9 @@ def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     if health.journal.shards:
         yield table("Coordinators", _COORDINATOR, document["coordinators"])
         yield table("Journal", _SHARD, document["shards"])
-    if health.partitions is not None:
+    if health.replica is not None:
+        yield from _replica_tables(health.replica)
+    elif health.partitions is not None:
         yield details("Partitions", _PARTITIONS, document["partitions"])
     if health.unhealthy:
         yield table(

@@ -72,7 +72,7 @@ CheckOnly = Annotated[
 ]
 
 
-@command(app, "list", asks_kafka=True)
+@command(app, "list", asks_kafka=True, on_replica=True)
 async def list_topics(
     session: Session,
     sizes: Annotated[

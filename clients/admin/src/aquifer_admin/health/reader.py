@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.errors import AquiferError
@@ -33,6 +34,7 @@ from aquifer_admin.health.processes import (
     without_nodes,
 )
 from aquifer_admin.health.producers import producer_findings
+from aquifer_admin.health.read_replica import ReplicaState, read_replica_state
 from aquifer_admin.health.replicas import (
     UnhealthyPartition,
     count_leaderless,
@@ -52,6 +54,10 @@ from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import read_stuck_conversions
+
+_NO_BROKER: Final = FindingCode.NO_BROKER.found(
+    "brokers", "no broker is running", "start one; any new one will do"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +86,7 @@ class Health:
     moves: Sequence[MoveInProgress] = ()
     throttle: int | None = None
     apache: Apache = field(default_factory=Apache)
+    replica: ReplicaState | None = None
 
 
 async def read_health(session: Session) -> Health:
@@ -90,6 +97,9 @@ async def read_health(session: Session) -> Health:
         health = Health(services=services, findings=list(service_findings(services)))
         try:
             snapshot = await session.metadata.snapshot()
+            health.replica = await read_replica_state(session.metadata)
+            if health.replica is not None:
+                return await _of_replica(session, snapshot, health, health.replica)
             of_database = await database_findings(session, snapshot)
         except AquiferError as error:
             health.findings.append(failed_check("cluster", Role.METADATA, error))
@@ -134,6 +144,29 @@ async def read_health(session: Session) -> Health:
     return health
 
 
+async def _of_replica(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health, replica: ReplicaState
+) -> Health:
+    """It has only a metadata service and brokers; they check the source's services."""
+    health.services = [each for each in health.services if each.role is Role.METADATA]
+    health.brokers = await in_parallel(broker_row(session, each) for each in snapshot.brokers)
+    health.unhealthy = unhealthy_partitions(snapshot)
+    health.partitions = _totals(snapshot, Apache())
+    serving = {each.address for each in health.services if each.is_serving}
+    health.findings = errors_first(
+        [
+            *service_findings(health.services),
+            *await database_findings(session, snapshot),
+            *([] if health.brokers else [_NO_BROKER]),
+            *broker_findings(health.brokers),
+            *await clock_findings(session, serving),
+            *replica_findings(health.unhealthy),
+            *replica.findings,
+        ]
+    )
+    return health
+
+
 async def _apache(
     session: Session, snapshot: cluster_pb2.ClusterSnapshot, *, audits: bool
 ) -> tuple[Apache, Audit]:
@@ -172,10 +205,7 @@ async def _observe(
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
     health.unhealthy = unhealthy_partitions(snapshot)
     if not brokers and has_broker_nodes(snapshot):
-        remedy = "start one; any new one will do"
-        health.findings.append(
-            FindingCode.NO_BROKER.found("brokers", "no broker is running", remedy)
-        )
+        health.findings.append(_NO_BROKER)
     health.findings += chain(
         broker_findings(brokers),
         withdrawal_findings(snapshot),

@@ -225,6 +225,34 @@ class KafkaCluster:
 
         return await self._routed(partitions, self._leaders, ask)
 
+    async def epoch_ends(self, epochs: Mapping[PartitionKey, int]) -> Results[PartitionKey, int]:
+        """The offset at which each leader epoch, or the last one before it, ends in the leader's log; -1 if that is unknown."""
+
+        async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
+            topics = [
+                {
+                    "topic": name,
+                    "partitions": [
+                        {"partition": n, "leader_epoch": epochs[name, n]} for n in numbers
+                    ],
+                }
+                for name, numbers in by_topic(led).items()
+            ]
+            response = await self.ask(
+                leader, "offset_for_leader_epoch", replica_id=-1, topics=topics
+            )
+            return {
+                (topic.topic, each.partition): (
+                    refusal(f"{topic.topic}-{each.partition}", each.error_code)
+                    if each.error_code
+                    else each.end_offset
+                )
+                for topic in response.topics
+                for each in topic.partitions
+            }
+
+        return await self._routed(epochs, self._leaders, ask)
+
     async def at_coordinators(
         self,
         groups: Collection[str],
@@ -374,7 +402,7 @@ async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results
 
 async def _snapshot(session: Session) -> ClusterSnapshot:
     try:
-        return await session.metadata.snapshot()
+        return await session.metadata.snapshot(of_replica=True)
     except AquiferError as error:
         raise extended(error, "with --bootstrap the service is not needed") from error
 

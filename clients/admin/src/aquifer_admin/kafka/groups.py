@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from confluent_kafka import KafkaError
@@ -34,6 +34,13 @@ _DESCRIPTIONS: Final = (
 """Classic comes second, because DescribeGroups can take another type's offsets for a classic group."""
 
 
+class CommitDetails(NamedTuple):
+    """What a consumer has committed beside an offset."""
+
+    leader_epoch: int = -1
+    metadata: str = ""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """A member of a group, and the partitions that it holds."""
@@ -54,6 +61,7 @@ class Group:
         members: None for another type.
         offsets: committed offsets, or a share group's start offsets.
         share_lags: where the broker reports them; they omit records that are finished out of order.
+        details: of the committed offsets.
     """
 
     group_id: str
@@ -62,6 +70,7 @@ class Group:
     members: tuple[Member, ...] | None
     offsets: Mapping[PartitionKey, int] = field(default_factory=dict)
     share_lags: Mapping[PartitionKey, int] = field(default_factory=dict)
+    details: Mapping[PartitionKey, CommitDetails] = field(default_factory=dict)
 
     @property
     def partitions(self) -> list[PartitionKey]:
@@ -179,7 +188,10 @@ def total_lag(partitions: Collection[PartitionLag]) -> int | None:
 
 
 async def write_offsets(
-    cluster: KafkaCluster, group: Group, offsets: Mapping[PartitionKey, int]
+    cluster: KafkaCluster,
+    group: Group,
+    offsets: Mapping[PartitionKey, int],
+    details: Mapping[PartitionKey, CommitDetails] | None = None,
 ) -> None:
     """Sets offsets of a group without members, and creates the group if necessary. Idempotent.
 
@@ -189,7 +201,7 @@ async def write_offsets(
     is_share = group.kind == SHARE
 
     async def ask(coordinator: Address, _: list[str]) -> Results[str, None]:
-        send = _alter_start_offsets if is_share else _commit
+        send = _alter_start_offsets if is_share else partial(_commit, details=details or {})
         codes = await send(cluster, coordinator, group.group_id, offsets)
         if refused := [code for code in codes if code]:
             error = refusal(group_subject(group.group_id), refused[0])
@@ -201,7 +213,12 @@ async def write_offsets(
 
 
 async def _commit(
-    cluster: KafkaCluster, coordinator: Address, group_id: str, offsets: Mapping[PartitionKey, int]
+    cluster: KafkaCluster,
+    coordinator: Address,
+    group_id: str,
+    offsets: Mapping[PartitionKey, int],
+    *,
+    details: Mapping[PartitionKey, CommitDetails],
 ) -> list[Any]:
     topics = [
         {
@@ -210,9 +227,11 @@ async def _commit(
                 {
                     "partition_index": n,
                     "committed_offset": offsets[name, n],
-                    "committed_metadata": "",
+                    "committed_leader_epoch": epoch,
+                    "committed_metadata": text,
                 }
                 for n in numbers
+                for epoch, text in (details.get((name, n), CommitDetails()),)
             ],
         }
         for name, numbers in by_topic(offsets).items()
@@ -329,7 +348,7 @@ def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
     if fetched.error_code:
         return refusal(group_subject(group.group_id), fetched.error_code)
     is_share = group.kind == SHARE
-    offsets, lags = {}, {}
+    offsets, lags, details = {}, {}, {}
     for topic in fetched.topics:
         for each in topic.partitions:
             if each.error_code:
@@ -337,6 +356,8 @@ def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
             key = (topic.topic_name if is_share else topic.name, each.partition_index)
             if (offset := each.start_offset if is_share else each.committed_offset) >= 0:
                 offsets[key] = offset
+                if not is_share:
+                    details[key] = CommitDetails(each.committed_leader_epoch, each.metadata or "")
                 if getattr(each, "lag", -1) >= 0:
                     lags[key] = each.lag
-    return replace(group, offsets=offsets, share_lags=lags)
+    return replace(group, offsets=offsets, share_lags=lags, details=details)

@@ -53,6 +53,7 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "metadata": (12,),
     "offset_commit": (8,),
     "offset_fetch": (8,),
+    "offset_for_leader_epoch": (4,),
     "share_group_describe": (1,),
 }
 """By preference. All are flexible versions, and the versions of a request have the same fields."""

@@ -59,6 +59,7 @@ class Session:
 
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options
+        self.refuses_replica = False
         self._stack = AsyncExitStack()
         self._identity = ClusterIdentity()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
@@ -121,7 +122,10 @@ class Session:
                 is_source=role is Role.METADATA,
             )
             self._stack.push_async_callback(channel.close)
-            self._peers[key] = _CLIENTS[role](role, addresses, channel, self.options.timeout_s)
+            peer = _CLIENTS[role](role, addresses, channel, self.options.timeout_s)
+            if isinstance(peer, Metadata):
+                peer.refuses_replica = self.refuses_replica
+            self._peers[key] = peer
         return self._peers[key]
 
     def _client_settings(self) -> GrpcClientSettings:

@@ -13,6 +13,7 @@ from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb2
 from aquifer.metadata.v1 import journal_service_pb2 as journal_pb2
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb2
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as metadata_topic_pb2
+from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as remote_store_pb2
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_metadata_pb2
@@ -26,10 +27,12 @@ from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceSt
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer.metadata.v1.read_replica_service_pb2_grpc import ReadReplicaServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE, READ_REPLICA_OF
+from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_rpc.client.calls import call_unary, call_upload, with_token
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 
@@ -38,7 +41,13 @@ from aquifer_admin.services.peer import Peer, is_unsupported
 
 
 class Metadata(Peer):
-    """The RPCs that the command uses. `protos/aquifer/metadata` documents them."""
+    """The RPCs that the command uses. `protos/aquifer/metadata` documents them.
+
+    Attributes:
+        refuses_replica: The command is about stored data, of which a read replica has none.
+    """
+
+    refuses_replica = False
 
     def _bind(self) -> None:  # noqa: PLR0915 - a table
         access_control = AccessControlServiceStub(self.channel)
@@ -105,6 +114,12 @@ class Metadata(Peer):
         )
         self.restore_journal = Unary(
             self, cluster_recovery.RestoreJournal, cluster_recovery_pb2.RestoreJournalRequest
+        )
+
+        self.describe_read_replica = Unary(
+            self,
+            ReadReplicaServiceStub(self.channel).DescribeReadReplica,
+            read_replica_pb2.DescribeReadReplicaRequest,
         )
 
         conversion = ConversionServiceStub(self.channel)
@@ -245,14 +260,19 @@ class Metadata(Peer):
             self, wal_metadata.DescribeCoordinators, wal_metadata_pb2.DescribeCoordinatorsRequest
         )
 
-    async def snapshot(self) -> cluster_metadata_pb2.ClusterSnapshot:
-        """The state of the cluster now."""
+    async def snapshot(self, *, of_replica: bool = False) -> cluster_metadata_pb2.ClusterSnapshot:
+        """The state of the cluster now. `of_replica` overrides `refuses_replica`."""
         parts = self.read(
             ClusterMetadataServiceStub(self.channel).WatchClusterMetadata, watch_request()
         )
         async with aclosing(whole_changes(parts)) as changes:
             async for change in changes:
                 if change.HasField("snapshot"):
+                    if self.refuses_replica and not of_replica and _is_replica(change.snapshot):
+                        raise InvalidRequestError(
+                            "this cluster is a read replica, which stores nothing and follows its source;"
+                            " give --metadata of the source, or see `aquifer status`"
+                        )
                     return change.snapshot
         raise self.located(UnavailableError("the watch ended before the snapshot"))
 
@@ -286,3 +306,9 @@ class Metadata(Peer):
         """
         call = self.describe_access_control
         await call_unary(with_token(call.method, token), call.request(), deadline_s=timeout_s)
+
+
+def _is_replica(snapshot: cluster_metadata_pb2.ClusterSnapshot) -> bool:
+    return any(READ_REPLICA_FEATURE in each.features for each in snapshot.brokers) or any(
+        READ_REPLICA_OF in each.configs for each in snapshot.topics[:1]
+    )

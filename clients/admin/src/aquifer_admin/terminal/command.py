@@ -138,6 +138,7 @@ def command(
     asks_kafka: bool = False,
     nodes_only: bool = False,
     kafka_tool: str | None = None,
+    on_replica: bool = False,
 ) -> Callable[
     [Callable[Concatenate[Session, P], Awaitable[Report]]],
     Callable[Concatenate[Session, P], Awaitable[Report]],
@@ -150,6 +151,7 @@ def command(
         asks_kafka: it also gets the options of `KafkaOptions`.
         nodes_only: where there is only Apache Kafka, a line says why the report is empty.
         kafka_tool: there, a failure says that the command does not apply, and names this tool.
+        on_replica: it may look at a read replica's metadata. Kafka requests always may go there.
     """
     options_given = _SHARED | (_KAFKA if asks_kafka else {})
 
@@ -165,6 +167,7 @@ def command(
             async def answer() -> Report:
                 with waking_on_signals():
                     async with Session(options) as session:
+                        session.refuses_replica = not on_replica
                         work = function(session, **arguments)  # type: ignore[call-arg]
                         return await _explained(session, work, kafka_tool, nodes_only=nodes_only)
 

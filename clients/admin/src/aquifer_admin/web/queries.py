@@ -16,6 +16,7 @@ from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
 from aquifer_admin.health.processes import ServiceState, probe_service
+from aquifer_admin.health.read_replica import ReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.kafka.positions import GroupOffset, topic_positions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
@@ -77,6 +78,7 @@ class Queries:
         self._of_cluster = Readings()
         self._of_topics = Readings()
         self._partitions = 0
+        self._replica: ReplicaState | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -95,6 +97,17 @@ class Queries:
 
     async def health(self) -> Reading[Health]:
         return await self._read_of_cluster("health", lambda: read_health(self._session))
+
+    async def replica(self) -> ReplicaState | None:
+        """None also while that is not known."""
+
+        async def read() -> list[ReplicaState]:
+            return list(filter(None, [await read_replica_state(self._session.metadata)]))
+
+        # A cluster never stops being a replica, so its last state outlasts an outage.
+        reading = await self._of_cluster.read("replica", read, SLOW_S)
+        self._replica = next(iter(reading.value or ()), self._replica)
+        return self._replica
 
     async def brokers(self) -> Reading[Brokers]:
         return await self._read_of_cluster("brokers", self._brokers)

@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin and reads it back."""
+"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, and it and a read replica serve it."""
 
 import asyncio
 import shlex
@@ -11,7 +11,7 @@ from aquifer_core.ids import KafkaUuid
 from confluent_kafka import TopicCollection
 from confluent_kafka.admin import AdminClient
 
-from aquifer_standalone.demo.dataset import MIB, Line, load_lines
+from aquifer_standalone.demo.dataset import MIB, Line, load_lines, repeated
 from aquifer_standalone.demo.java_consumer import consume_with_java
 from aquifer_standalone.demo.kafka_tiers import KafkaTierWatch
 from aquifer_standalone.demo.steps import (
@@ -29,12 +29,13 @@ from aquifer_standalone.demo.steps import (
     show_local_retention,
 )
 from aquifer_standalone.demo.trace_view import plugin_fetch_trace, trace_tree
-from aquifer_standalone.demo.traffic import Outcome
-from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
+from aquifer_standalone.demo.traffic import Outcome, digests_below
+from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings, name_of
 from aquifer_standalone.kafka.installation import install
 from aquifer_standalone.kafka.plugin import plugin_jar
 from aquifer_standalone.kafka.tools import KafkaTools
 from aquifer_standalone.programs import run_program
+from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
 from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.trace_collector import TraceCollector
 
@@ -58,7 +59,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
         version: release of Apache Kafka.
 
     Returns:
-        0 if both clients read every record back unchanged, otherwise 1.
+        0 if all clients read every record back unchanged, otherwise 1.
 
     Raises:
         KafkaUnavailableError: there is no Java 17 or no Maven here.
@@ -110,7 +111,20 @@ async def _story(suite: Stack, cluster: KafkaCluster, lines: list[Line], wanted_
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
     same &= await _consume_with_java(suite, cluster, produced, ends)
-    return same and await _show_segments(suite)
+    if not (same and await _show_segments(suite)):
+        return False
+    history = digests_below(repeated(lines, min_bytes), base_ms, cold_start)
+    return await _read_from_replica(suite, Outcome(digests=history, seconds=produced.seconds))
+
+
+async def _read_from_replica(suite: Stack, history: Outcome) -> bool:
+    """Stops Kafka, and reads the tiered records from a read replica."""
+    replica = ReadReplica(suite, ReplicaSettings())
+    with console.status("stop Apache Kafka, and start a read replica"):
+        await suite.supervisor.child(name_of(1)).stop()
+        await replica.start()
+    console.print("Apache Kafka is stopped; a read replica serves what it has tiered")
+    return compare(history, await consume_all(replica.bootstrap, TOPIC, history, {}))
 
 
 async def _consume_with_java(

@@ -102,6 +102,18 @@ def produce(
     return Outcome(digests=digests, seconds=time.monotonic() - started)
 
 
+def digests_below(
+    lines: Iterator[Line], base_ms: int, ends: Mapping[int, int]
+) -> dict[int, PartitionDigest]:
+    """Of what `produce` wrote to each partition below an offset."""
+    digests = {partition: PartitionDigest() for partition in ends}
+    for number, line in enumerate(lines):
+        offset, partition = divmod(number, len(ends))
+        if offset < ends[partition]:
+            digests[partition].add(offset, timestamp_ms(base_ms, offset), line.key, line.value)
+    return digests
+
+
 def probe_latencies_s(
     bootstrap: str, topic: str, partitions: int, client: Mapping[str, str]
 ) -> list[float]:

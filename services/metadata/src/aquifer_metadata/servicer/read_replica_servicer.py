@@ -17,6 +17,8 @@ from aquifer_rpc.convert.read_replica import (
     source_topic_from_pb,
     source_topic_to_pb,
 )
+from aquifer_rpc.replica_reports import source_findings
+from aquifer_rpc.telemetry.findings import FindingsGauge
 
 from aquifer_metadata.domain.read_replica.ports import ReplicaSource, ReplicaStore
 from aquifer_metadata.domain.topic_names import check_topic_name
@@ -62,6 +64,7 @@ class ReadReplicaServicer(ReadReplicaServiceServicer):
 
     def __init__(self, store: ReplicaStore) -> None:
         self._store = store
+        self._findings: FindingsGauge | None = None
 
     async def BindReadReplica(
         self, request: pb.BindReadReplicaRequest, context: object
@@ -98,6 +101,15 @@ class ReadReplicaServicer(ReadReplicaServiceServicer):
     async def DescribeReadReplica(
         self, request: pb.DescribeReadReplicaRequest, context: object
     ) -> pb.DescribeReadReplicaResponse:
+        return await self._described()
+
+    async def record_findings(self) -> None:
+        """Updates the gauge. A replica has no manager, which does that for other clusters."""
+        if (state := await self._described()).source_cluster_id:
+            self._findings = self._findings or FindingsGauge()
+            self._findings.record(source_findings(state))
+
+    async def _described(self) -> pb.DescribeReadReplicaResponse:
         state = await self._store.state()
         return pb.DescribeReadReplicaResponse(
             source_cluster_id=state.source_cluster_id,

@@ -10,7 +10,9 @@ from aiohttp import web
 
 from aquifer_admin.health.processes import State, without_nodes
 from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads
+from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
+from aquifer_admin.web.pages.replica import replica_page
 from aquifer_admin.web.paging import page_of
 from aquifer_admin.web.queries import Queries
 from aquifer_admin.web.site import SITE, render
@@ -25,7 +27,10 @@ async def read(queries: Queries) -> dict[str, Any]:
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
     clusters = usage.value.extents.apache.clusters if usage.value else ()
-    if services.value and has_no_nodes:
+    if services.value and await queries.replica():
+        own = [each for each in services.value if each.role is Role.METADATA]
+        services = replace(services, value=own)
+    elif services.value and has_no_nodes:
         rows = without_nodes(services.value)
         shown = [each for each in rows if not clusters or each.state is not State.NOT_NEEDED]
         services = replace(services, value=shown)
@@ -53,11 +58,16 @@ def _by_zone(loads: Sequence[BrokerLoad]) -> dict[str | None, list[BrokerLoad]]:
 
 @routes.get("/")
 async def _overview(request: web.Request) -> web.Response:
-    return render(request, "overview.html", **await read(request.app[SITE].queries))
+    queries = request.app[SITE].queries
+    if replica := await queries.replica():
+        return await replica_page(request, replica)
+    return render(request, "overview.html", **await read(queries))
 
 
 @routes.get("/topics")
 async def _topics(request: web.Request) -> web.Response:
+    if replica := await request.app[SITE].queries.replica():
+        return await replica_page(request, replica)
     usage = await request.app[SITE].queries.usage()
     search = request.query.get("search", "").strip()
     topics, wanted = usage.value.costs.topics if usage.value else (), search.casefold()

@@ -13,6 +13,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
 from aquifer_admin.output import documents
 from aquifer_admin.web.bars import bar_of
+from aquifer_admin.web.pages.replica import replica_page
 from aquifer_admin.web.paging import page_of, whole_number
 from aquifer_admin.web.queries import Queries
 from aquifer_admin.web.readings import Reading
@@ -27,6 +28,8 @@ _SEGMENTS_PER_PAGE: Final = 15
 @routes.get("/topics/{name}")
 async def _topic(request: web.Request) -> web.Response:
     queries, name = request.app[SITE].queries, request.match_info["name"]
+    if replica := await queries.replica():
+        return await replica_page(request, replica)
     wanted_id = request.query.get("id")
     usage = await queries.usage()
     source: Reading[Any] = usage

@@ -1,0 +1,67 @@
+"""How far a read replica is behind its source."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding
+from aquifer_rpc.replica_reports import source_findings
+
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import is_unsupported
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaLag:
+    """See the message of this name. None is unknown, or for `tiered_until_ms`, not behind."""
+
+    topic: str | None
+    partitions: int
+    offsets_behind: int | None
+    unknown_partitions: int
+    tiered_until_ms: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaState:
+    """The brokers' last report. `total` is None before the first."""
+
+    source_cluster_id: str
+    pattern: str
+    age_ms: int
+    total: ReplicaLag | None
+    topics: Sequence[ReplicaLag]
+    findings: Sequence[Finding]
+
+
+async def read_replica_state(metadata: Metadata) -> ReplicaState | None:
+    """None unless the cluster is a read replica."""
+    try:
+        state = await metadata.describe_read_replica()
+    except AquiferError as error:
+        if is_unsupported(error):
+            return None
+        raise
+    if not state.source_cluster_id:
+        return None
+    report = state.report
+    return ReplicaState(
+        source_cluster_id=state.source_cluster_id,
+        pattern=report.pattern,
+        age_ms=state.age_ms,
+        total=_lag(report.total) if report.HasField("total") else None,
+        topics=list(map(_lag, report.topics)),
+        findings=source_findings(state),
+    )
+
+
+def _lag(lag: pb.ReplicaLag) -> ReplicaLag:
+    is_unknown = 0 < lag.partitions == lag.unknown_partitions
+    return ReplicaLag(
+        topic=lag.topic or None,
+        partitions=lag.partitions,
+        offsets_behind=None if is_unknown else lag.offsets_behind,
+        unknown_partitions=lag.unknown_partitions,
+        tiered_until_ms=None if lag.tiered_until_ms < 0 else lag.tiered_until_ms,
+    )

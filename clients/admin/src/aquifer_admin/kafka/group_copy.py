@@ -1,0 +1,138 @@
+"""Copies a group's offsets from a read replica to its source, where the same offsets mean the same records."""
+
+from dataclasses import dataclass
+
+from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
+
+from aquifer_admin.kafka.cluster import (
+    EARLIEST,
+    LATEST,
+    KafkaCluster,
+    PartitionKey,
+    by_topic,
+    group_subject,
+)
+from aquifer_admin.kafka.failures import whole
+from aquifer_admin.kafka.groups import SHARE, Group, new_group, read_groups, write_offsets
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedOffset:
+    """The change in one partition of the target.
+
+    Attributes:
+        is_committed: False if the group has read nothing of the partition, and so gets its log start.
+    """
+
+    topic: str
+    partition: int
+    offset: int | None
+    new_offset: int
+    log_start_offset: int
+    log_end_offset: int
+    is_committed: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupCopy:
+    """A plan that skips no record, and repeats none that the group has committed."""
+
+    origin: Group
+    target: Group
+    offsets: list[CopiedOffset]
+
+    async def apply(self, cluster: KafkaCluster) -> None:
+        """Writes the offsets to the target, with their leader epochs and metadata."""
+        offsets = {(each.topic, each.partition): each.new_offset for each in self.offsets}
+        await write_offsets(cluster, self.target, offsets, self.origin.details)
+
+
+async def plan_copy(
+    origin: KafkaCluster,
+    target: KafkaCluster,
+    group_id: str,
+    *,
+    topics: list[str] | None,
+    rewind: bool,
+) -> GroupCopy:
+    """Changes nothing.
+
+    Raises:
+        InvalidRequestError: the group would skip or repeat records, or the topics are not the same ones.
+    """
+    if origin.cluster_id == target.cluster_id:
+        raise InvalidRequestError(
+            "--to leads to the cluster that the offsets are read from; give --bootstrap of the replica, and --to of its source"
+        )
+    group = _idle(whole(await read_groups(origin, [group_id]))[group_id], "the replica")
+    there = (await read_groups(target, [group_id]))[group_id]
+    if isinstance(there, RemoteResourceNotFoundError):
+        there = new_group(group_id)
+    if isinstance(there, AquiferError):
+        raise there
+    _idle(there, "the source")
+    if not (names := set(topics or by_topic(group.offsets))):
+        raise InvalidRequestError(f"{group_subject(group_id)} has no offsets; add --topic")
+    keys = await _same_partitions(origin, target, names)
+    # The ends are read last, so that they are not below what the group has read.
+    starts = whole(await target.offsets(keys, EARLIEST))
+    ends = whole(await target.offsets(keys, LATEST))
+    plan = [
+        CopiedOffset(
+            topic=key[0],
+            partition=key[1],
+            offset=there.offsets.get(key),
+            new_offset=group.offsets.get(key, starts[key]),
+            log_start_offset=starts[key],
+            log_end_offset=ends[key],
+            is_committed=key in group.offsets,
+        )
+        for key in keys
+    ]
+    epochs = {
+        k: e.leader_epoch for k, e in group.details.items() if k in ends and e.leader_epoch >= 0
+    }
+    kept = whole(await target.epoch_ends(epochs))
+    for each in plan:
+        _check(each, kept.get((each.topic, each.partition), -1), rewind=rewind)
+    return GroupCopy(origin=group, target=there, offsets=plan)
+
+
+def _idle(group: Group, where: str) -> Group:
+    subject = f"{group_subject(group.group_id)} at {where}"
+    if group.kind == SHARE:
+        raise InvalidRequestError(f"{subject} is a share group; only consumer groups can be copied")
+    if group.is_active:
+        raise InvalidRequestError(f"{subject} has members, so nothing was changed; stop them first")
+    return group
+
+
+async def _same_partitions(
+    origin: KafkaCluster, target: KafkaCluster, names: set[str]
+) -> list[PartitionKey]:
+    here = whole(await origin.retrying(names, origin.topics))
+    there = whole(await target.retrying(names, target.topics))
+    for name in sorted(names):
+        if here[name].topic_id != there[name].topic_id:
+            raise InvalidRequestError(
+                f"topic {name!r} has another id at --to, so its offsets mean other records;"
+                " name the replica's source, or leave the topic out with --topic"
+            )
+    return sorted(key for topic in there.values() for key in topic.partitions())
+
+
+def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
+    where, new = f"{change.topic}-{change.partition}", change.new_offset
+    choose = "choose its offsets with `aquifer groups reset` at the source"
+    if new < change.log_start_offset:
+        raise InvalidRequestError(
+            f"the source has deleted offsets {new} to {change.log_start_offset - 1} of {where}, which the group has not read; {choose}"
+        )
+    if new > (end := min(change.log_end_offset, new if epoch_end < 0 else epoch_end)):
+        raise InvalidRequestError(
+            f"the group has read {where} up to offset {new}, but the source has given up those from {end} on; {choose}"
+        )
+    if (change.offset or 0) > new and not rewind:
+        raise InvalidRequestError(
+            f"at the source, the group is at offset {change.offset} of {where}, and would repeat those from {new} on; add --rewind if it should"
+        )

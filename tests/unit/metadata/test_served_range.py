@@ -1,0 +1,39 @@
+"""Which tiered offsets a read replica may serve."""
+
+import pytest
+from aquifer_metadata.domain.read_replica.ranges import TieredEpoch, served_range
+
+
+def epoch(number, first, end):
+    return TieredEpoch(number, end - 1, first, None)
+
+
+@pytest.mark.parametrize(
+    ("tiered", "start", "leader_epochs", "expected"),
+    [
+        pytest.param([], 0, {}, (0, 0, -1, -1), id="nothing is tiered"),
+        pytest.param([epoch(0, 0, 10)], 0, {0: 0}, (0, 10, 0, -1), id="one epoch"),
+        pytest.param([epoch(0, 0, 10)], 0, {0: 0, 1: 12}, (0, 10, 0, -1), id="a clean election"),
+        pytest.param([epoch(0, 0, 10)], 0, {0: 0, 1: 6}, (0, 6, 0, 1), id="an unclean election"),
+        pytest.param(
+            [epoch(1, 6, 8), epoch(0, 0, 10)],
+            0,
+            {0: 0, 1: 6},
+            (0, 8, 1, -1),
+            id="a shorter lineage",
+        ),
+        pytest.param(
+            [epoch(1, 6, 20), epoch(0, 0, 10)],
+            0,
+            {0: 0, 2: 12},
+            (0, 10, 0, -1),
+            id="the first leader returns",
+        ),
+        pytest.param([epoch(0, 0, 10)], 0, {1: 0}, (0, 0, -1, 1), id="an empty leader"),
+        pytest.param([epoch(0, 0, 10)], 15, {0: 0}, (15, 15, 0, -1), id="deleted beyond the end"),
+        pytest.param([epoch(0, None, 10)], 0, {0: 0}, (10, 10, 0, -1), id="all has expired"),
+    ],
+)
+def test_start_end_last_epoch_and_next_epoch(tiered, start, leader_epochs, expected):
+    found = served_range(tiered, start_offset=start, leader_epochs=leader_epochs, is_lineage=True)
+    assert found[:4] == expected
