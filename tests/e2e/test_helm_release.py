@@ -48,9 +48,11 @@ async def check_console(address, token):
     async def is_healthy():
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         async with aiohttp.request("GET", f"http://{address}/", headers=headers) as response:
-            return "Everything is up" in await response.text()
+            page = await response.text()
+        assert "Everything is up" in page, re.sub(r"(<.*?>|\s)+", " ", page)
+        return True
 
-    await eventually(is_healthy, 60)
+    await eventually(is_healthy, 60, 0.5)
 
 
 @pytest.mark.timeout(600)
@@ -134,6 +136,8 @@ async def test_a_read_replica_with_credentials_of_its_own(tmp_path, database_dsn
         metadata={"replicas": 1},
         broker={"enabled": True, "stateless": True, "replicas": 1},
         statelessBroker={"namedReplicas": 0},
+        # In a pod, nothing listens at their defaults.
+        console={"env": {f"AQUIFER_ADMIN_{e}": "127.0.0.1:1" for e in ("STORAGE", "MANAGER")}},
         readReplica={
             "of": "auto",
             "existingSecret": "access",

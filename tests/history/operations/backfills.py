@@ -45,6 +45,8 @@ async def check_replica(site, seed):
     async def is_same(topic, number):
         source, copy = (Served(e.bootstrap, topic, number) for e in (site.cluster, site.replica))
         assert await copy.offset(LATEST) >= tiered[topic][number], "it is behind"
+        starts = [await each.offset(EARLIEST) for each in (source, copy)]
+        assert starts[0] == starts[1], f"the log starts are {starts}"
         await assert_same_as_source(source, copy, seed, ranges=2)
         return True
 

@@ -44,10 +44,11 @@ WHERE name IS NOT NULL ORDER BY name, reported_at DESC, topic_id
 """)
 _OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
 _OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
+# The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss, which leaves the log start alone.
 _RANGES: Final = text(f"""
-SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, (
-    SELECT min(start_offset) FROM remote_log_segment x
-    WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})) AS start_offset,
+SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(
+    (SELECT min(start_offset) FROM remote_log_segment x WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
+    (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
   k.latest_epochs, p.resumed_at,
   (SELECT json_agg(json_build_array(h.leader_epoch, h.highest_offset,
       (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),

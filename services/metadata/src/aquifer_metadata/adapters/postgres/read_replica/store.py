@@ -127,7 +127,7 @@ async def _add(
     known = await load_topics(connection, has_id_of(topic.c.topic_id, map(to_uuid, wanted)))
     present = {each.topic_id: each.partitions for each in known}
     counts = await connection.execute(select(leader, func.count()).group_by(leader))
-    load: Counter[int] = Counter(dict(counts.tuples().all()))
+    load: Counter[int] = Counter(dict(counts.all()))
     new, grown = [], []
     for each in wanted.values():
         before = present.get(each.topic_id, ())
