@@ -6,6 +6,7 @@ keep_importable(
     __name__,
     {
         "access": "aquifer_broker.handlers.authorization.access",
+        "acls": "aquifer_core.cluster_metadata.acl_index",
         "authorization": "aquifer_broker.handlers.authorization.guard",
         "operations": "aquifer_broker.handlers.authorization.operations",
         "principals": "aquifer_broker.config.principals",

@@ -13,12 +13,12 @@ from aquifer_core.cluster_metadata.access import (
     AccessStore,
     ScramCredential,
 )
+from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.atomic_file import write_atomically
 from aquifer_broker.log.disk_work import on_disk
-from aquifer_broker.security.acls import AclIndex
 
 logger = structlog.get_logger(__name__)
 

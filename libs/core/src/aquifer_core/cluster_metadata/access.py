@@ -14,7 +14,9 @@ from aquifer_core.errors import InvalidRequestError
 
 __all__ = [
     "CLUSTER_NAME",
+    "INSPECTING",
     "MIN_SCRAM_ITERATIONS",
+    "OPERATIONS",
     "SCRAM_HASHES",
     "WILDCARD",
     "AccessChange",
@@ -70,6 +72,35 @@ class Operation(IntEnum):
     CREATE_TOKENS = 13
     DESCRIBE_TOKENS = 14
     TWO_PHASE_COMMIT = 15
+
+
+_COMMON: Final = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
+OPERATIONS: Final = {
+    ResourceType.TOPIC: (
+        *_COMMON,
+        Operation.READ,
+        Operation.WRITE,
+        Operation.CREATE,
+        Operation.DELETE,
+        Operation.ALTER,
+    ),
+    ResourceType.GROUP: (*_COMMON, Operation.READ, Operation.DELETE),
+    ResourceType.CLUSTER: (
+        *_COMMON,
+        Operation.CREATE,
+        Operation.ALTER,
+        Operation.CLUSTER_ACTION,
+        Operation.IDEMPOTENT_WRITE,
+    ),
+    ResourceType.TRANSACTIONAL_ID: (
+        Operation.DESCRIBE,
+        Operation.WRITE,
+        Operation.TWO_PHASE_COMMIT,
+    ),
+}
+"""The operations that Kafka lists for each type of resource."""
+INSPECTING: Final = (Operation.READ, Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
+"""The other operations on the remote log metadata topic need an ACL with its full name."""
 
 
 class Permission(IntEnum):

@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, INSPECTING, Operation, ResourceType
+from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, STATE_CONFIG
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices, name_or_id
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.security.acls import AclIndex
 
 _DENIED: Final = {
     ResourceType.TOPIC: ErrorCode.topic_authorization_failed,
@@ -16,7 +16,6 @@ _DENIED: Final = {
     ResourceType.CLUSTER: ErrorCode.cluster_authorization_failed,
     ResourceType.TRANSACTIONAL_ID: ErrorCode.transactional_id_authorization_failed,
 }
-_INSPECTING: Final = (Operation.READ, Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
 
 Action = tuple[Operation, ResourceType, str]
 
@@ -43,7 +42,7 @@ class Access:
             return True
         by_name = (
             resource is ResourceType.TOPIC
-            and operation not in _INSPECTING
+            and operation not in INSPECTING
             and self.is_protected(name)
         )
         return self._index.allows(

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, OPERATIONS, Operation, ResourceType
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -19,33 +19,13 @@ REPORTING_APIS: Final = frozenset(
     }
 )
 
-_COMMON: Final = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
-_OPERATIONS: Final = {
-    ResourceType.TOPIC: (
-        *_COMMON,
-        Operation.READ,
-        Operation.WRITE,
-        Operation.CREATE,
-        Operation.DELETE,
-        Operation.ALTER,
-    ),
-    ResourceType.GROUP: (*_COMMON, Operation.READ, Operation.DELETE),
-    ResourceType.CLUSTER: (
-        *_COMMON,
-        Operation.CREATE,
-        Operation.ALTER,
-        Operation.CLUSTER_ACTION,
-        Operation.IDEMPOTENT_WRITE,
-    ),
-}
-
 
 async def add_operations(call: Call, access: Access, response: Answer) -> None:
     """Fills in the bit fields that the request asked for."""
 
     def bits(resource: ResourceType, name: str) -> int:
         return sum(
-            1 << each for each in _OPERATIONS[resource] if access.allows(each, resource, name)
+            1 << each for each in OPERATIONS[resource] if access.allows(each, resource, name)
         )
 
     body = call.body

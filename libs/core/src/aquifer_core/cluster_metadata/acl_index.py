@@ -2,8 +2,9 @@
 
 import functools
 import ipaddress
+import itertools
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.access import (
     WILDCARD,
@@ -23,6 +24,21 @@ _CACHED_DECISIONS: Final = 32_768
 _MAX_CACHED_NAME: Final = 256
 
 
+class Decision(NamedTuple):
+    """A verdict with its grounds.
+
+    Attributes:
+        has_acls: the resource has an ACL, for whichever principal or operation.
+        matching: the ACLs for this principal, operation and host.
+        other_hosts: those that would match from another host.
+    """
+
+    allowed: bool
+    has_acls: bool
+    matching: list[Acl]
+    other_hosts: list[Acl]
+
+
 class AclIndex:
     """An immutable set of ACLs. DENY overrides ALLOW; `default` decides for a resource without any ACL."""
 
@@ -40,7 +56,7 @@ class AclIndex:
         self._prefix_lengths = {
             len(name) for _, kind, name in self._by_pattern if kind == PatternType.PREFIXED
         }
-        self._cached = functools.lru_cache(_CACHED_DECISIONS)(self._decide)
+        self._cached = functools.lru_cache(_CACHED_DECISIONS)(self._allows)
 
     def allows(
         self,
@@ -53,7 +69,7 @@ class AclIndex:
         by_name: bool = False,
     ) -> bool:
         """Whether a principal may perform an operation from a host. With `by_name`, only an ACL with that exact name can allow it."""
-        decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._decide
+        decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._allows
         return decide(principal, host, operation, resource, name, by_name=by_name)
 
     def allows_some_topic(self, principal: str, host: str, operation: Operation) -> bool:
@@ -67,7 +83,7 @@ class AclIndex:
             self.allows(principal, host, operation, ResourceType.TOPIC, each) for each in names
         )
 
-    def _decide(
+    def decide(
         self,
         principal: str,
         host: str,
@@ -76,26 +92,40 @@ class AclIndex:
         name: str,
         *,
         by_name: bool = False,
-    ) -> bool:
-        patterns = [(resource, PatternType.LITERAL, each) for each in (name, WILDCARD)]
+    ) -> Decision:
+        """Like `allows`, with the ACLs that decide. Not cached."""
+        patterns = [(resource, PatternType.LITERAL, each) for each in {name, WILDCARD}]
         patterns += [
             (resource, PatternType.PREFIXED, name[:each])
             for each in self._prefix_lengths
             if each <= len(name)
         ]
         found = [self._by_pattern[each] for each in patterns if each in self._by_pattern]
-        matching = [
-            acl
-            for by_principal in found
-            for each in (principal, _ANY_USER)
-            for acl in by_principal.get(each, ())
-            if _covers(acl, operation) and _matches_host(acl.host, host)
-        ]
+        matching: list[Acl] = []
+        other_hosts: list[Acl] = []
+        for by_principal, each in itertools.product(found, {principal, _ANY_USER}):
+            for acl in by_principal.get(each, ()):
+                if _covers(acl, operation):
+                    (matching if _matches_host(acl.host, host) else other_hosts).append(acl)
         if any(acl.permission_type != Permission.ALLOW for acl in matching):
-            return False
-        if by_name:
-            return any(acl.resource_name == name for acl in matching)
-        return bool(matching) if found else self._default
+            allowed = False
+        elif by_name:
+            allowed = any(acl.resource_name == name for acl in matching)
+        else:
+            allowed = bool(matching) if found else self._default
+        return Decision(allowed, bool(found), matching, other_hosts)
+
+    def _allows(
+        self,
+        principal: str,
+        host: str,
+        operation: Operation,
+        resource: ResourceType,
+        name: str,
+        *,
+        by_name: bool,
+    ) -> bool:
+        return self.decide(principal, host, operation, resource, name, by_name=by_name).allowed
 
 
 def _covers(acl: Acl, operation: Operation) -> bool:
