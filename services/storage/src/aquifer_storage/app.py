@@ -181,7 +181,13 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         writer = HedgedWrites(objects, hedge_ratio)
         stack.push_async_callback(writer.close)
         mirrors = JournalMirrors(
-            objects, settings.key_prefix, storage.require_identity, storage.require_store, deleter
+            objects,
+            settings.key_prefix,
+            storage.require_identity,
+            storage.require_store,
+            deleter,
+            key_ring=ring,
+            scanning=LimitedObjectStore(objects, limits, Work.VERIFY),
         )
         server.add(
             add_ClusterManifestServiceServicer_to_server,
@@ -200,8 +206,8 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             max_transfers=settings.wal.max_transfers,
         )
         stack.push_async_callback(wal.close)
-        storage.key_sources.append(wal.key_references)
-        server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal))
+        storage.key_sources += (wal.key_references, mirrors.key_references)
+        server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal, mirrors))
         server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors, wal))
         if not settings.read_only:
             await stack.enter_async_context(upload_sweeping(settings, backend, identity))

@@ -51,12 +51,20 @@ async def rewrap(
     session: Session,
     key: Annotated[str, typer.Argument(metavar="KEY", help="Id of the key to retire.")],
 ) -> Report:
-    """Rewrap every segment and WAL file that needs KEY with the active key, including segments unknown to metadata."""
+    """Rewrap every segment, WAL file and mirror object that needs KEY with the active key, including segments unknown to metadata."""
     with progress_by_count() as bars:
-        outcomes, files = await rewrap_key(session, key, as_bars(bars))
+        outcomes, files, mirrored = await rewrap_key(session, key, as_bars(bars))
     report = rewrapped_report(outcomes)
     return Report(
-        document={**report.document, "wal_files_rewrapped": files},
-        body=stacked(report.body, f"WAL files rewrapped: {files}"),
+        document={
+            **report.document,
+            "wal_files_rewrapped": files,
+            "mirror_objects_rewrapped": mirrored,
+        },
+        body=stacked(
+            report.body,
+            f"WAL files rewrapped: {files}",
+            f"Objects of the journal's mirror rewrapped: {mirrored}",
+        ),
         exit_code=report.exit_code,
     )

@@ -43,6 +43,15 @@ _WAL_FINDING = (
     Column(key="file", header="WAL FILE"),
     Column(key="offsets", header="OFFSETS", wraps=True),
 )
+_MIRROR_FINDING = (
+    Column(key="problem", header="FINDING", bad=bool),
+    Column(key="name", header="OBJECT"),
+    Column(key="detail", header="DETAIL", wraps=True),
+)
+_MIRROR_REMEDY = (
+    "No record is lost, but a rebuild without the database would have gaps. Restore the mirror's objects or keys,"
+    " or back up the database now. The findings end when the records of that time are tiered."
+)
 _GAP = (_WAL_FINDING[0], _WAL_FINDING[-1])
 _RUN_TIMEOUT_S = 600.0
 
@@ -91,7 +100,7 @@ async def scrub(
         ),
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
-    """Audit a topic's offsets, and find missing, extra and corrupt segments and damaged WAL files.
+    """Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.
 
     Read-only without --heal or --accept-loss. Exits with 1 if problems remain.
     """
@@ -139,6 +148,12 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
         ]
         document["wal_findings"] = wal
         body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))
+    if found.mirror is not None:
+        mirror = document["mirror_findings"] = list(map(asdict, found.mirror))
+        if mirror:
+            shown = table("Findings in the journal's mirror", _MIRROR_FINDING, mirror)
+            body = stacked(body, shown, _MIRROR_REMEDY)
+            document["remedy"] = remedy or _MIRROR_REMEDY
     if found.other_plugin_segments:
         document["other_plugin_segments"] = found.other_plugin_segments
         body = stacked(body, other_plugin_text(found.other_plugin_segments))

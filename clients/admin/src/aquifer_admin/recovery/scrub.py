@@ -5,12 +5,14 @@ from dataclasses import replace
 
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin.apache.lookup import find_apache_topic
 from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes, partitions_of
 from aquifer_admin.recovery.apache_scrub import scrub_apache
+from aquifer_admin.recovery.clients import Clients
+from aquifer_admin.recovery.journal.mirror_scrub import scrub_mirror
 from aquifer_admin.recovery.losses import TopicLosses
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.segments.lookup import deleted_partition, manager_for
@@ -47,7 +49,15 @@ async def scrub_topic(
     if options.accept_loss:
         await losses.accept()
         wal = wal and [each for each in wal if each.offsets is None]
-    return replace(scrubbed, wal=wal, audit=await losses.audit(), accepted=losses.accepted)
+    mirror = None
+    # A rehearsal's generation of the journal is not in the store.
+    if is_coordinated(topic.configs) and not (await session.storage.get_capabilities()).read_only:
+        clients = Clients.of(session)
+        stored = clients.mirror_of(snapshot.cluster_id)
+        mirror = await scrub_mirror(clients.journal, stored, shallow=options.shallow)
+    return replace(
+        scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
+    )
 
 
 async def _scrub_segments(

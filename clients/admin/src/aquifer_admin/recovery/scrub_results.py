@@ -8,6 +8,7 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding
 
+from aquifer_admin.recovery.journal.mirror_scrub import MirrorDamage
 from aquifer_admin.recovery.losses import LostRecords
 
 
@@ -29,6 +30,7 @@ class Scrubbed:
         findings, errors: of segments, each with its partition.
         truncated: the partitions that have more findings.
         wal: None if the topic cannot have WAL files.
+        mirror: None if the topic is not coordinated. All such topics share the journal's mirror.
         audit: None for a partition that was named by topic id, since its topic may be deleted.
         accepted: all gaps that an operator has accepted, now or before.
         other_plugin_segments: those that were left out because Aquifer's store never had them.
@@ -39,6 +41,7 @@ class Scrubbed:
     errors: Sequence[tuple[int, AquiferError]]
     truncated: Sequence[int]
     wal: Sequence[LostRecords] | None = None
+    mirror: Sequence[MirrorDamage] | None = None
     audit: Sequence[Finding] | None = None
     accepted: Sequence[Gap] = ()
     other_plugin_segments: int = 0
@@ -48,7 +51,7 @@ class Scrubbed:
     def ok(self) -> bool:
         """Whether everything was checked, and no problem remains."""
         return (
-            not (self.errors or self.truncated or self.wal)
+            not (self.errors or self.truncated or self.wal or self.mirror)
             and all(each.healed for _, each in self.findings)
             and not any(each.is_error for each in self.audit or ())
         )

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.errors import PreconditionError
+from aquifer_core.errors import AquiferError, PreconditionError
 
 from aquifer_admin.cluster.topic_lookup import stored_segments
 from aquifer_admin.output.errors import UsageError
@@ -12,7 +12,8 @@ from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.wal.files import rewrap_wal
+from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.storage import Storage
 
 _WHOLE_STORE_S: Final = 24 * 3600.0
 
@@ -49,7 +50,8 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], str] = {}
     advance = progress("reading manifests", None)
-    async with session.storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
+    storage = await _newest_replica(session)
+    async with storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
         async for each in references:
             counts[each.key_id, each.kind] += 1
             examples.setdefault((each.key_id, each.kind), each.object_key)
@@ -65,8 +67,8 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
 
 async def rewrap_key(
     session: Session, key_id: str, progress: Progress = unobserved
-) -> tuple[Outcomes[Rewrapped], int]:
-    """Rewraps all that needs a key. Returns the segments, and the number of WAL files.
+) -> tuple[Outcomes[Rewrapped], int, int]:
+    """Rewraps all that needs a key. Returns the segments, and the numbers of WAL files and mirror objects.
 
     Raises:
         UsageError: the key is still active.
@@ -78,7 +80,22 @@ async def rewrap_key(
     stored = await stored_segments(session, "", _WHOLE_STORE_S)
     segments = [each.metadata for each in stored if each.key_id == key_id]
     outcomes = await rewrap_segments(session, segments, progress)
-    return outcomes, await rewrap_wal(session, key_id, _WHOLE_STORE_S)
+    storage = await _newest_replica(session)
+    try:
+        response = await storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id)
+    except AquiferError as error:
+        if is_unsupported(error):  # an older service, which has neither
+            return outcomes, 0, 0
+        raise
+    return outcomes, response.rewrapped, response.mirror_objects
+
+
+async def _newest_replica(session: Session) -> Storage:
+    """During an upgrade, an older replica would overlook the mirror objects that a newer one has encrypted."""
+    for storage in session.storage_replicas:
+        if (await storage.get_capabilities()).knows_mirror_keys:
+            return storage
+    return session.storage
 
 
 async def _active_keys(session: Session) -> set[str]:

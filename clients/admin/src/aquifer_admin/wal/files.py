@@ -1,17 +1,16 @@
-"""Lists, verifies and rewraps WAL files."""
+"""Lists and verifies WAL files."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
-from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.wal_convert import file_from_pb
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import is_unsupported
 from aquifer_admin.wal.journal import needed_files
 
 
@@ -78,13 +77,3 @@ async def _pinned_files(
 ) -> dict[WalFileId, set[TopicIdPartition]]:
     wanted, files = set(partitions), await recorded_files(session)
     return {file.id: users for file in files if (users := wanted.intersection(file.partitions))}
-
-
-async def rewrap_wal(session: Session, key_id: str, timeout_s: float) -> int:
-    """Moves files from a key to the active one and returns their number. An older service has none."""
-    try:
-        return (await session.storage.rewrap_wal_files.within(timeout_s)(key_id=key_id)).rewrapped
-    except AquiferError as error:
-        if is_unsupported(error):
-            return 0
-        raise

@@ -144,6 +144,11 @@ class MirrorObject(NamedTuple):
     term: int
     last_sequence: int
 
+    @property
+    def text(self) -> str:
+        """The end of its object key."""
+        return f"{self.wal_epoch}/{self.shard}-{self.term}-{self.last_sequence}"
+
 
 class JournalMirror(Protocol):
     """A cluster's journal in the bucket. Every call is idempotent."""

@@ -196,4 +196,5 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             store_mismatch=(identity.refusal or "") if identity else "",
             active_key_id=await self._storage.active_key_id() or "",
             read_only=self._read_only,
+            knows_mirror_keys=True,
         )

@@ -15,6 +15,7 @@ from aquifer_rpc.large_messages import WirePiece, decode_piece, encoded_pieces
 from aquifer_rpc.server.stream_limits import busy
 from aquifer_rpc.wal_convert import file_to_pb, verified_data
 
+from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
 from aquifer_storage.servicer.deletions import causes
@@ -32,7 +33,8 @@ def decode_put_message(wire: bytes) -> pb.PutWalFileRequest | WirePiece:
 class WalStorageServicer(WalStorageServiceServicer):
     """Serves `WalStorageService`."""
 
-    def __init__(self, files: WalFiles) -> None:
+    def __init__(self, files: WalFiles, mirrors: JournalMirrors | None = None) -> None:
+        self._mirrors = mirrors
         self._files = files
         self._received_bytes = 0
 
@@ -120,8 +122,11 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def RewrapWalFiles(
         self, request: pb.RewrapWalFilesRequest, context: object
     ) -> pb.RewrapWalFilesResponse:
-        """Moves files to the active key."""
-        return pb.RewrapWalFilesResponse(rewrapped=await self._files.rewrap(request.key_id))
+        """Moves files and mirror objects to the active key."""
+        return pb.RewrapWalFilesResponse(
+            rewrapped=await self._files.rewrap(request.key_id),
+            mirror_objects=await self._mirrors.rewrap(request.key_id) if self._mirrors else 0,
+        )
 
 
 def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int]]:

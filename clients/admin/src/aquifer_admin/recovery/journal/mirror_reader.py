@@ -129,8 +129,7 @@ async def _read_object(
     except RemoteResourceNotFoundError:
         pass  # A running cluster has deleted it. If it was needed, its rounds or offsets are reported.
     except CorruptDataError as error:
-        key = f"{name.wal_epoch}/{name.shard}-{name.term}-{name.last_sequence}"
-        found.damage.append(f"mirror object {key} is corrupt: {error.message}")
+        found.damage.append(f"mirror object {name.text} is corrupt: {error.message}")
 
 
 async def _read_database(

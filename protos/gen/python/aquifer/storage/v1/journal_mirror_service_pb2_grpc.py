@@ -77,9 +77,10 @@ class JournalMirrorServiceServicer:
     """
 
     def PutMirrorObject(self, request, context):
-        """Writes an object unless it exists.
+        """Writes an object unless it exists, encrypted if the service has a key ring.
 
-        Errors: only the common ones.
+        Errors:
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -99,7 +100,8 @@ class JournalMirrorServiceServicer:
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): it does not exist.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt, or was encrypted under another name.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

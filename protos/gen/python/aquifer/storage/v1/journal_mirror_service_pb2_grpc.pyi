@@ -40,9 +40,10 @@ class JournalMirrorServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> JournalMirrorServiceAsyncStub: ...
     PutMirrorObject: _grpc.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.PutMirrorObjectRequest, _journal_mirror_service_pb2.PutMirrorObjectResponse]
-    """Writes an object unless it exists.
+    """Writes an object unless it exists, encrypted if the service has a key ring.
 
-    Errors: only the common ones.
+    Errors:
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
     """
     ListMirrorObjects: _grpc.UnaryStreamMultiCallable[_journal_mirror_service_pb2.ListMirrorObjectsRequest, _journal_mirror_service_pb2.ListMirrorObjectsResponse]
     """Lists a cluster's objects.
@@ -54,7 +55,8 @@ class JournalMirrorServiceStub:
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): it does not exist.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt, or was encrypted under another name.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
     """
     DeleteMirrorObjects: _grpc.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]
     """Deletes objects. One that cannot be deleted does not keep the others.
@@ -82,9 +84,10 @@ class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutMirrorObject: _aio.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.PutMirrorObjectRequest, _journal_mirror_service_pb2.PutMirrorObjectResponse]  # type: ignore[assignment]
-    """Writes an object unless it exists.
+    """Writes an object unless it exists, encrypted if the service has a key ring.
 
-    Errors: only the common ones.
+    Errors:
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
     """
     ListMirrorObjects: _aio.UnaryStreamMultiCallable[_journal_mirror_service_pb2.ListMirrorObjectsRequest, _journal_mirror_service_pb2.ListMirrorObjectsResponse]  # type: ignore[assignment]
     """Lists a cluster's objects.
@@ -96,7 +99,8 @@ class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
 
     Errors:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): it does not exist.
-    * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt, or was encrypted under another name.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
     """
     DeleteMirrorObjects: _aio.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]  # type: ignore[assignment]
     """Deletes objects. One that cannot be deleted does not keep the others.
@@ -127,9 +131,10 @@ class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_mirror_service_pb2.PutMirrorObjectRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_mirror_service_pb2.PutMirrorObjectResponse, _abc.Awaitable[_journal_mirror_service_pb2.PutMirrorObjectResponse]]:
-        """Writes an object unless it exists.
+        """Writes an object unless it exists, encrypted if the service has a key ring.
 
-        Errors: only the common ones.
+        Errors:
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
         """
 
     @_abc_1.abstractmethod
@@ -153,7 +158,8 @@ class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (SEGMENT_NOT_FOUND): it does not exist.
-        * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): it is corrupt, or was encrypted under another name.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
         """
 
     @_abc_1.abstractmethod

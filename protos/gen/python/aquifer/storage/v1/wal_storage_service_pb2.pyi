@@ -408,16 +408,20 @@ class RewrapWalFilesResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REWRAPPED_FIELD_NUMBER: _builtins.int
+    MIRROR_OBJECTS_FIELD_NUMBER: _builtins.int
     rewrapped: _builtins.int
     """Files rewritten."""
+    mirror_objects: _builtins.int
+    """Objects of the journal's mirror rewritten."""
     def __init__(
         self,
         *,
         rewrapped: _builtins.int = ...,
+        mirror_objects: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["rewrapped", b"rewrapped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mirror_objects", b"mirror_objects", "rewrapped", b"rewrapped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

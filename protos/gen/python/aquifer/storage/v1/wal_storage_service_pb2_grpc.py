@@ -133,9 +133,11 @@ class WalStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RewrapWalFiles(self, request, context):
-        """Moves the files of all clusters from one encryption key to the active key. Idempotent.
+        """Moves the files and the journal's mirror of all clusters from one encryption key to the active key. Idempotent.
 
-        Errors: only the common ones.
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): a footer or a mirror object is corrupt.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

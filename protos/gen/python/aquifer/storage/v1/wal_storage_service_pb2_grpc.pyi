@@ -70,9 +70,11 @@ class WalStorageServiceStub:
     Errors: only the common ones.
     """
     RewrapWalFiles: _grpc.UnaryUnaryMultiCallable[_wal_storage_service_pb2.RewrapWalFilesRequest, _wal_storage_service_pb2.RewrapWalFilesResponse]
-    """Moves the files of all clusters from one encryption key to the active key. Idempotent.
+    """Moves the files and the journal's mirror of all clusters from one encryption key to the active key. Idempotent.
 
-    Errors: only the common ones.
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): a footer or a mirror object is corrupt.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
     """
 
 @_typing.type_check_only
@@ -117,9 +119,11 @@ class WalStorageServiceAsyncStub(WalStorageServiceStub):
     Errors: only the common ones.
     """
     RewrapWalFiles: _aio.UnaryUnaryMultiCallable[_wal_storage_service_pb2.RewrapWalFilesRequest, _wal_storage_service_pb2.RewrapWalFilesResponse]  # type: ignore[assignment]
-    """Moves the files of all clusters from one encryption key to the active key. Idempotent.
+    """Moves the files and the journal's mirror of all clusters from one encryption key to the active key. Idempotent.
 
-    Errors: only the common ones.
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): a footer or a mirror object is corrupt.
+    * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
     """
 
 class WalStorageServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -197,9 +201,11 @@ class WalStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _wal_storage_service_pb2.RewrapWalFilesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_wal_storage_service_pb2.RewrapWalFilesResponse, _abc.Awaitable[_wal_storage_service_pb2.RewrapWalFilesResponse]]:
-        """Moves the files of all clusters from one encryption key to the active key. Idempotent.
+        """Moves the files and the journal's mirror of all clusters from one encryption key to the active key. Idempotent.
 
-        Errors: only the common ones.
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): a footer or a mirror object is corrupt.
+        * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): needs an operator.
         """
 
 def add_WalStorageServiceServicer_to_server(servicer: WalStorageServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -33,6 +33,7 @@ class ContentKind(IntEnum):
     CHUNK = 0
     INDEX_PART = 1
     WAL_SECTION = 2
+    JOURNAL_ROUNDS = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
