@@ -232,7 +232,11 @@ async def test_a_certificate_is_mapped_to_a_principal(start_broker, tmp_path):
     assert await attempt(authority.issue("ADMIN")) == set()
     assert await attempt(authority.issue("alice")) == await attempt(None) == {"cluster"}
     assert await attempt(authority.issue("no rule matches")) == "closed"
-    assert await attempt(Authority("other").issue("admin")) == "closed"
+    with capture_logs() as logs:
+        assert await attempt(Authority("other").issue("admin")) == "closed"
+        [refused] = await eventually(lambda: [each for each in logs if each["event"] == "audit"])
+    assert (refused["action"], refused["client"]) == ("Authenticate", "127.0.0.1")
+    assert "CERTIFICATE_VERIFY_FAILED" in refused["reason"]
     assert await attempt(authority.issue("admin"), ssl.TLSVersion.TLSv1_2) == "closed"
     assert not (
         await node.services.peers.peer(1, "test").request(ApiKey.DESCRIBE_ACLS, 3, ANY_ACL)

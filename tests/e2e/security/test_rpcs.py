@@ -15,6 +15,8 @@ from aquifer_core.cluster_metadata.database_position import POSITION_HEADER, Dat
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.auth.rules import RULES
 from aquifer_rpc.channel import connect
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.request_context import audited_by_caller
 from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually
 from grpc import StatusCode
@@ -188,3 +190,22 @@ async def test_audit_events_have_principal_and_trace_id(secure_suite, role, allo
         "trace_id": trace_id,
     }
     assert expected.items() <= event.items()
+
+
+@pytest.mark.parametrize("role", [Role.BROKER, Role.OPERATOR])
+async def test_only_a_broker_can_say_that_it_audits_a_change_itself(secure_suite, role):
+    stack, name = secure_suite.stack, uuid.uuid4().hex
+    settings = stack.credentials.grpc_client(role)
+    async with connect(stack.address("metadata"), settings=settings) as channel:
+        stub = ClusterMetadataServiceStub(channel)
+        topic = cluster_pb.NewTopic(name=name, num_partitions=1, replication_factor=1)
+        with audited_by_caller():
+            await call_unary(stub.CreateTopics, cluster_pb.CreateTopicsRequest(topics=[topic]))
+        await call_unary(stub.DeleteTopics, cluster_pb.DeleteTopicsRequest(names=[name]))
+
+    def listed():
+        lines = secure_suite.log_text("metadata").splitlines()
+        found = ["changes" in line for line in lines if name in line and "audit" in line]
+        return found if len(found) == 2 else None
+
+    assert await eventually(listed) == [role is Role.OPERATOR, True]

@@ -14,6 +14,8 @@ from opentelemetry.propagators.textmap import TextMapPropagator
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 REQUEST_ID_KEY: Final = "x-request-id"
+AUDITED_KEY: Final = "aquifer-audited"
+_AUDITED: Final[ContextVar[bool]] = ContextVar("aquifer_audited", default=False)
 REQUEST_ID: Final[ContextVar[str]] = ContextVar("aquifer_request_id", default="")
 _RECOVERING: Final[ContextVar[bool]] = ContextVar("aquifer_recovering", default=False)
 
@@ -48,7 +50,19 @@ def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     _propagator.inject(carrier, context=trace.set_span_in_context(span))
     if _RECOVERING.get():
         carrier[RECOVERY_HEADER] = "true"
+    if _AUDITED.get():
+        carrier[AUDITED_KEY] = "true"
     return list(carrier.items())
+
+
+@contextmanager
+def audited_by_caller() -> Iterator[None]:
+    """Calls made in the block say that this broker audits their changes, so that the server does not list them again."""
+    token = _AUDITED.set(True)
+    try:
+        yield
+    finally:
+        _AUDITED.reset(token)
 
 
 def is_recovering() -> bool:

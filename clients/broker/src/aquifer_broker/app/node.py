@@ -27,6 +27,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
@@ -357,6 +358,7 @@ class BrokerNode:
         peer_requests: PeerDispatcher,
         dynamic: DynamicConfig,
     ) -> None:
+        await starting.enter_async_context(reporting_suppressed("Kafka listeners"))
         creation = await starting.enter_async_context(TopicCreation(services))
         dispatch = Dispatcher(
             build_handlers(services, creation), response_budget=services.response_budget

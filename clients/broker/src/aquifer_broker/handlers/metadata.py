@@ -150,7 +150,7 @@ class MetadataHandler:
         await call.pace.map(note, call.body.topics)
         errors = dict.fromkeys(missing[AUTO_CREATED_TOPICS.most :], ErrorCode.leader_not_available)
         if first := [name for name in missing[: AUTO_CREATED_TOPICS.most] if allows(name)]:
-            errors |= await self._creation.create_automatically(first)
+            errors |= await self._creation.create_automatically(first, call)
         return errors
 
     def _unknown(self, requested: Any, errors: dict[str, ErrorCode]) -> dict[str, Any]:

@@ -12,9 +12,11 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
+from aquifer_rpc.auth.audit import audit
 from aquifer_rpc.process.sockets import listening_sockets
 
 from aquifer_broker.protocol.admission import Admission, Slot
+from aquifer_broker.protocol.client import ANONYMOUS
 
 logger = structlog.get_logger(__name__)
 
@@ -176,6 +178,16 @@ class Acceptor:
             logger.debug(
                 "handshake_failed", listener=self._listener, client=slot.host, error=repr(error)
             )
+            # A client that only leaves, like a load balancer's probe, has not tried to sign in.
+            if isinstance(error, ssl.SSLError):
+                audit(
+                    principal=ANONYMOUS,
+                    action="Authenticate",
+                    allowed=False,
+                    reason=f"the TLS handshake failed: {getattr(error, 'reason', None)}",
+                    listener=self._listener,
+                    client=slot.host,
+                )
         finally:
             del self._handshakes[opening]
             if slot.occupant is opening:

@@ -22,7 +22,7 @@ AUDIT_RATE: Final = Bound(
     "Audited refusals or repeats of a principal",
     20,
     "events per second",
-    "The next event counts the omitted ones in `suppressed`.",
+    "A later event counts the omitted ones in `suppressed`.",
 )
 METRIC_TOPICS: Final = Bound(
     "Topics in the counters of a process",

@@ -3,7 +3,8 @@
 import itertools
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from functools import lru_cache
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from aquifer_core.bounds.text import AUDIT_RATE, LOG_COLLECTION
 from aquifer_core.runtime.limits import TokenBucket
 from google.protobuf.message import Message
 
+from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.request_context import REQUEST_ID, current_trace_id, new_request_id
 
 logger = structlog.wrap_logger(
@@ -21,6 +23,7 @@ logger = structlog.wrap_logger(
 _BURST_S: Final = 100
 _EVENT_CHARACTERS: Final = 512
 """A longer event counts as several."""
+_REPORT_INTERVAL_S: Final = 10.0
 _MAX_BUDGETS: Final = 2048
 _RECENT_EVENTS: Final = 4096
 _MAX_ITEMS: Final = 1000
@@ -32,6 +35,7 @@ _TARGET_FIELDS: Final = frozenset(
     | {"offset", "start_offset", "end_offset", "log_start_offset", "state", "type"}
     | {"delete_remote", "dry_run", "validate_only", "heal", "unclean", "resume"}
     | {"principal", "host", "operation", "permission_type", "pattern_type", "mechanism"}
+    | {"quota_type", "user", "client_id", "bytes_per_second"}
 )
 
 _budgets: Final[defaultdict[tuple[str, bool], TokenBucket]] = defaultdict(
@@ -44,14 +48,15 @@ def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
     """Writes an event. Without a trace, the request id serves as the trace id.
 
     Refusals are rate limited per principal, so that they cannot fill the disk, and so are allowed
-    calls that repeat a recent one. Other allowed calls are always written: a flood must not hide a
-    deletion. The next event of its kind counts the dropped ones in `suppressed`.
+    calls that repeat a recent one and have no confirmed `changes`. Other allowed calls are always written: a
+    flood must not hide a deletion. The next event of its kind counts the dropped ones in `suppressed`.
     """
     key = (principal, allowed)
     if key not in _budgets and len(_budgets) >= _MAX_BUDGETS:
         key = ("", allowed)
-    text = ascii(fields)
-    if not allowed or next(_occurrences(hash((principal, action, text)))):
+    is_change = any("unconfirmed" not in each for each in fields.get("changes", ()))
+    text = "" if is_change else ascii(fields)
+    if not allowed or (not is_change and next(_occurrences(hash((principal, action, text))))):
         if _budgets[key].delay_s():
             _suppressed[key] += 1
             return
@@ -61,6 +66,23 @@ def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
     fields.setdefault("trace_id", current_trace_id() or REQUEST_ID.get() or new_request_id())
     level = logging.INFO if allowed else logging.WARNING
     logger.log(level, "audit", principal=principal, action=action, allowed=allowed, **fields)
+
+
+@asynccontextmanager
+async def reporting_suppressed(owner: str) -> AsyncIterator[None]:
+    """Writes the counts of dropped events periodically and at the end, because a flood may have no next event."""
+
+    async def report() -> None:
+        while _suppressed:
+            (principal, allowed), count = _suppressed.popitem()
+            fields = {"principal": principal, "allowed": allowed, "suppressed": count}
+            logger.warning("audit", action="Suppressed", **fields)
+
+    try:
+        async with SupervisedLoop(f"{owner} audit log", report, interval_s=_REPORT_INTERVAL_S):
+            yield
+    finally:
+        await report()
 
 
 @lru_cache(_RECENT_EVENTS)

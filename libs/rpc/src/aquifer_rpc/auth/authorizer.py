@@ -16,6 +16,7 @@ from aquifer_core.errors import (
 from google.protobuf.message import Message
 
 from aquifer_rpc.auth.audit import audit, describe_target
+from aquifer_rpc.auth.changes import Change, per_event
 from aquifer_rpc.auth.identities import Identities, Principal, Role
 from aquifer_rpc.auth.rules import DENIED, RULES
 from aquifer_rpc.auth.tokens import AUTHORIZATION_KEY
@@ -76,6 +77,7 @@ class CallAccess:
     ) -> None:
         self.rule = RULES.get(method, DENIED)
         self.request: Any = None
+        self.changes: list[Change] = []
         self._authorizer = authorizer
         self._method = method
         self._context = context
@@ -118,19 +120,24 @@ class CallAccess:
         """Whether the caller's credential is that of a read replica."""
         return self._principal is not None and self._principal.role is Role.REPLICA
 
+    @property
+    def is_broker(self) -> bool:
+        """Whether the caller has that role."""
+        return self._principal is not None and self._principal.role is Role.BROKER
+
     def visible(self, response: Any) -> Any:
         """The part of a response that the caller may read."""
         redact, authorizer = self.rule.redact, self._authorizer
         if redact is None or not authorizer.settings.enforce:
             return response
-        is_broker = self._principal is not None and self._principal.role is Role.BROKER
-        return response if is_broker else redact(response)
+        return response if self.is_broker else redact(response)
 
     def finish(self, code: str) -> None:
         """Audits the outcome of a call that was served."""
         if self.rule.audited and not self._refused:
             target = describe_target(self.request) if isinstance(self.request, Message) else {}
-            self._audit(allowed=True, code=code, target=target)
+            for fields in [{"changes": some} for some in per_event(self.changes)] or [{}]:
+                self._audit(allowed=True, code=code, target=target, **fields)
 
     def _authenticate(self, identities: Identities) -> Principal:
         header = text_metadata(self._context.invocation_metadata()).get(AUTHORIZATION_KEY)

@@ -13,6 +13,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
+from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.auth.authorizer import Authorizer
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.flow_control import window_options
@@ -202,6 +203,7 @@ class GrpcServer:
 
     async def _watch_identities(self) -> None:
         if self._authorizer is not None:
+            await self._stack.enter_async_context(reporting_suppressed(self._name))
             interval_s = self._authorizer.settings.reload_interval_s
             loop = SupervisedLoop(
                 f"{self._name} identities",

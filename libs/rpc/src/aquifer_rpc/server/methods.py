@@ -23,6 +23,7 @@ from aquifer_core.errors import (
 from google.protobuf.message import DecodeError
 
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
+from aquifer_rpc.server.audited_changes import auditing_changes
 from aquifer_rpc.server.guard import CallGuard, GuardedCall
 from aquifer_rpc.server.replica_limits import ReplicaLimits, serves_replica
 from aquifer_rpc.server.request_limits import check_elements
@@ -129,7 +130,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 _guarded(method, context, access), lambda: behavior(request, context)
             )
 
-        return self._rebuilt(call, method, handler)
+        return self._rebuilt(auditing_changes(method, call), method, handler)
 
     def _streaming(self, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming

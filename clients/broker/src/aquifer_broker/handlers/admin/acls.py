@@ -17,7 +17,6 @@ from aquifer_core.cluster_metadata.access import (
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.authorization.guard import audit_call
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -79,7 +78,6 @@ class AclHandlers:
         try:
             await self._cache.refresh()
             await self._cache.alter(AccessChange(added_acls=valid))
-            _audit(call, valid)
         except AquiferError as error:
             failures |= dict.fromkeys(valid, failure_of(error))
         return {"results": [failures.get(each, Sparse()) for each in acls]}
@@ -96,7 +94,6 @@ class AclHandlers:
             await self._cache.alter(AccessChange(removed_acls=removed))
         except AquiferError as error:
             return {"filter_results": [failure_of(error)] * len(filters)}
-        _audit(call, removed)
         return {
             "filter_results": [
                 Sparse(matching_acls=[Sparse(acl._asdict()) for acl in found]) for found in matches
@@ -169,12 +166,3 @@ def _matches_name(name: str | None, pattern_type: int, acl: Acl) -> bool:
     if acl.pattern_type == PatternType.PREFIXED:
         return name.startswith(acl.resource_name)
     return acl.resource_name in (name, WILDCARD)
-
-
-def _audit(call: Call, acls: Iterable[Acl]) -> None:
-    described = [
-        f"{Permission(acl.permission_type).name} {acl.principal} from {acl.host} {Operation(acl.operation).name}"
-        f" {ResourceType(acl.resource_type).name} {PatternType(acl.pattern_type).name} {acl.resource_name}"
-        for acl in acls
-    ]
-    audit_call(call, allowed=True, changed=described)

@@ -9,7 +9,6 @@ from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.acls import failure_of
-from aquifer_broker.handlers.authorization.guard import audit_call
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.quotas.cache import QuotaCache
@@ -64,7 +63,6 @@ class ClientQuotaHandlers:
         if changes and not call.body.validate_only:
             try:
                 await self._quotas.alter(changes)
-                audit_call(call, allowed=True, changed=[_text(*each) for each in changes.items()])
             except AquiferError as error:
                 results |= dict.fromkeys(valid, failure_of(error))
         return {
@@ -139,8 +137,3 @@ def _names(key: QuotaKey) -> dict[str, str]:
 
 def _entity_data(names: Mapping[str, str | None]) -> list[Answer]:
     return [{"entity_type": kind, "entity_name": name} for kind, name in names.items()]
-
-
-def _text(key: QuotaKey, bytes_per_s: float | None) -> str:
-    entity = " ".join(f"{kind}={name or '<default>'}" for kind, name in _names(key).items())
-    return f"{entity} {key.quota_type}={'none' if bytes_per_s is None else int(bytes_per_s)}"

@@ -8,14 +8,13 @@ from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.acls import failure_of
-from aquifer_broker.handlers.authorization.guard import audit_call
+from aquifer_broker.handlers.authorization.changes import SCRAM_MECHANISMS
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.security.components import Security
 from aquifer_broker.security.users import scram_credential
 
-_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
-_NUMBERS: Final = {name: number for number, name in _MECHANISMS.items()}
+_NUMBERS: Final = {name: number for number, name in SCRAM_MECHANISMS.items()}
 _DUPLICATE: Final = Sparse(
     error_code=ErrorCode.duplicate_resource, error_message="name each user once per request"
 )
@@ -59,7 +58,7 @@ class ScramCredentialHandlers:
         changes = (*call.body.deletions, *call.body.upsertions)
         counts = Counter(each.name for each in changes)
         failures: dict[str, Answer] = {
-            each.name: _UNSUPPORTED for each in changes if each.mechanism not in _MECHANISMS
+            each.name: _UNSUPPORTED for each in changes if each.mechanism not in SCRAM_MECHANISMS
         }
         failures |= {name: _DUPLICATE for name, count in counts.items() if count > 1}
         added = []
@@ -73,7 +72,7 @@ class ScramCredentialHandlers:
                     "error_message": str(error),
                 }
         removed = {
-            (each.name, _MECHANISMS[each.mechanism])
+            (each.name, SCRAM_MECHANISMS[each.mechanism])
             for each in call.body.deletions
             if each.name not in failures
         }
@@ -85,13 +84,12 @@ class ScramCredentialHandlers:
             await self._cache.alter(
                 AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))
             )
-            audit_call(call, allowed=True, changed=sorted(counts.keys() - failures.keys()))
         except AquiferError as error:
             failures = dict.fromkeys(counts, failure_of(error)) | failures
         return {"results": [Sparse(failures.get(name, {}), user=name) for name in counts]}
 
     def _credential(self, requested: Any) -> ScramCredential:
-        name, mechanism = requested.name, _MECHANISMS[requested.mechanism]
+        name, mechanism = requested.name, SCRAM_MECHANISMS[requested.mechanism]
         if any(users.verifier(name, mechanism) for users in self._static):
             raise InvalidRequestError(
                 "the user is defined in the broker's users file or JAAS setting; change it there"

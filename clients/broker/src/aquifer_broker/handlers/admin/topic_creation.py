@@ -11,12 +11,22 @@ from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.internal_topics import check_not_reserved
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
-from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    ErrorReason,
+    InvalidRequestError,
+    UnavailableError,
+)
 from aquifer_core.text.escaping import shortened
+from aquifer_rpc.auth.changes import UNCONFIRMED, Change
+from aquifer_rpc.request_context import audited_by_caller
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.config.topic_config import validate_topic_configs
+from aquifer_broker.handlers.authorization.events import audit_changes
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.error_codes import error_code_of, error_code_of_reason
 
 logger = structlog.get_logger(__name__)
@@ -90,7 +100,7 @@ class TopicCreation:
         results = iter(made)
         return [no if no is not None else next(results) for no in refused]
 
-    async def create_automatically(self, names: Sequence[str]) -> dict[str, ErrorCode]:
+    async def create_automatically(self, names: Sequence[str], call: Call) -> dict[str, ErrorCode]:
         """Creates topics with the cluster's defaults; returns error codes for those not yet available.
 
         Waits only briefly, because the connection's other requests queue behind this one; creation continues
@@ -100,7 +110,7 @@ class TopicCreation:
         if len(new) > TOPICS_PER_REQUEST.most:
             return _not_created(names, TOPICS_PER_REQUEST.refusal(len(new)))
         if new:
-            task = asyncio.create_task(self._create_by_name(new), name="creation of topics")
+            task = asyncio.create_task(self._create_by_name(new, call), name="creation of topics")
             self._automatic.update(dict.fromkeys(new, task))
             task.add_done_callback(lambda _: [self._automatic.pop(name) for name in new])
         tasks = {name: self._automatic[name] for name in names}
@@ -111,14 +121,18 @@ class TopicCreation:
             for name, task in tasks.items()
         }
 
-    async def _create_by_name(self, names: Sequence[str]) -> dict[str, ErrorCode]:
+    async def _create_by_name(self, names: Sequence[str], call: Call) -> dict[str, ErrorCode]:
         topics = [NewTopic(name=name, num_partitions=-1, replication_factor=-1) for name in names]
         timeout_s = self._services.config.request_timeout_ms / 1000
         try:
             topics = await self.with_defaults(topics, timeout_s)
-            results = await self.create(topics, validate_only=False, timeout_s=timeout_s)
+            with audited_by_caller():
+                results = await self.create(topics, validate_only=False, timeout_s=timeout_s)
         except Exception as error:
+            if isinstance(error, UnavailableError | DeadlineExceededError | TimeoutError):
+                audit_changes(call, ({"topic": name} | UNCONFIRMED for name in names))
             return _not_created(names, error)
+        audit_changes(call, _created(topics, results))
         return dict(zip(names, map(_automatic_code, results), strict=True))
 
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
@@ -170,6 +184,14 @@ class TopicCreation:
             lambda: all(view.topic_by_id(topic_id) is not None for topic_id in made), limit_s
         ):
             await self._services.partitions.wait_settled(limit_s)
+
+
+def _created(topics: Sequence[NewTopic], results: Sequence[TopicResult]) -> list[Change]:
+    return [
+        {"topic": topic.name, "topic_id": str(result.topic_id), "partitions": topic.num_partitions}
+        for topic, result in zip(topics, results, strict=True)
+        if result.reason is None
+    ]
 
 
 def _needs_default(topic: NewTopic) -> bool:

@@ -1,11 +1,12 @@
 """Wraps each handler in its API's rule, and audits the decisions."""
 
-from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
-from aquifer_rpc.auth.audit import audit
+from aquifer_rpc.request_context import audited_by_caller
 
-from aquifer_broker.handlers.authorization.access import Access, Action
+from aquifer_broker.handlers.authorization.access import Access
+from aquifer_broker.handlers.authorization.changes import CHANGES
+from aquifer_broker.handlers.authorization.events import audit_denials, audit_outcome
 from aquifer_broker.handlers.authorization.operations import REPORTING_APIS, add_operations
 from aquifer_broker.handlers.authorization.produce_grants import ProduceGrants
 from aquifer_broker.handlers.authorization.rules.parts import NextHandler
@@ -13,9 +14,6 @@ from aquifer_broker.handlers.authorization.rules.table import ADMINISTRATIVE_RUL
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.versions import ApiKey
-
-_MAX_LOGGED_DENIALS: Final = 20
-_GRANTS_PER_EVENT: Final = 1_000
 
 
 def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) -> NextHandler:
@@ -25,8 +23,9 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
     is_audited = api_key is ApiKey.WRITE_TXN_MARKERS or (
         security.config.enabled and api_key in ADMINISTRATIVE_RULES
     )
+    makes_changes = api_key in CHANGES
     reports_operations = api_key in REPORTING_APIS
-    if not (security.config.authorizes or is_audited or reports_operations):
+    if not (security.config.authorizes or is_audited or makes_changes or reports_operations):
         return handler
 
     async def serve(call: Call) -> Any:
@@ -34,15 +33,19 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
             return await handler(call)
         index = None if security.is_unrestricted(call.client) else security.cache.index
         access = Access(services, call.client, index)
+        response = None
         try:
-            response = await (rule(call, access, handler) if index or is_audited else handler(call))
+            handling = rule(call, access, handler) if index or is_audited else handler(call)
+            if makes_changes:
+                with audited_by_caller():
+                    response = await handling
+            else:
+                response = await handling
         finally:
             if access.denied:
-                audit_call(
-                    call, allowed=False, resources=_describe(access.denied[:_MAX_LOGGED_DENIALS])
-                )
-            if is_audited:
-                await _audit_grants(call, access.granted)
+                audit_denials(call, access.denied)
+            if is_audited or makes_changes:
+                await audit_outcome(call, access.granted, response)
         if reports_operations:
             await add_operations(call, access, response)
         return response
@@ -50,32 +53,3 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
     if api_key is ApiKey.PRODUCE:
         return ProduceGrants(services, handler=handler, with_rule=serve).serve
     return serve
-
-
-def audit_call(call: Call, *, allowed: bool, **fields: Any) -> None:
-    """Writes an audit event. It omits the client id, which for a broker is a secret."""
-    audit(
-        principal=call.client.principal or "",
-        action=call.request.api_key.name.title().replace("_", ""),
-        allowed=allowed,
-        listener=call.client.listener,
-        client=call.client.host,
-        **fields,
-    )
-
-
-async def _audit_grants(call: Call, granted: Sequence[Action]) -> None:
-    """None is left out, so that a long request cannot hide a change."""
-    distinct = list(dict.fromkeys(granted))
-    for start in range(0, len(distinct), _GRANTS_PER_EVENT):
-        if start:
-            await call.pace.pause()
-        resources = _describe(distinct[start : start + _GRANTS_PER_EVENT])
-        audit_call(call, allowed=True, resources=resources)
-
-
-def _describe(actions: Sequence[Action]) -> list[str]:
-    return [
-        f"{operation.name} {resource.name} {name[:256]}"
-        for operation, resource, name in dict.fromkeys(actions)
-    ]

@@ -1,0 +1,103 @@
+"""Writes the audit events of Kafka requests."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import zip_longest
+from typing import Any, Final
+
+from aquifer_rpc.auth.audit import audit
+from aquifer_rpc.auth.changes import UNCONFIRMED, Change, per_event
+from kio.schema.errors import ErrorCode
+
+from aquifer_broker.handlers.authorization.access import Action
+from aquifer_broker.handlers.authorization.changes import CHANGES
+from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.versions import ApiKey
+
+_MAX_LOGGED_DENIALS: Final = 20
+_GRANTS_PER_EVENT: Final = 1_000
+_MAY_HAVE_SUCCEEDED: Final = (ErrorCode.request_timed_out, ErrorCode.unknown_server_error)
+
+
+def _audit(call: Call, *, allowed: bool, **fields: Any) -> None:
+    """Omits the client id, which for a broker is a secret."""
+    audit(
+        principal=call.client.principal or "",
+        action=call.request.api_key.name.title().replace("_", ""),
+        allowed=allowed,
+        listener=call.client.listener,
+        client=call.client.host,
+        **fields,
+    )
+
+
+def audit_denials(call: Call, denied: Sequence[Action]) -> None:
+    """Writes one event with the first denials of a request."""
+    _audit(call, allowed=False, resources=_describe(denied[:_MAX_LOGGED_DENIALS]))
+
+
+def audit_changes(call: Call, changes: Iterable[Change]) -> None:
+    """Writes changes that a request has caused and does not wait for."""
+    for some in per_event(changes):
+        _audit(call, allowed=True, changes=some)
+
+
+async def audit_outcome(call: Call, granted: Sequence[Action], response: Answer | None) -> None:
+    """Writes the event of an administrative request. A long one gets several, so that it cannot hide a change."""
+    distinct = list(dict.fromkeys(granted))
+    grants = (
+        distinct[start : start + _GRANTS_PER_EVENT]
+        for start in range(0, len(distinct), _GRANTS_PER_EVENT)
+    )
+    text_of = _TEXTS.get(call.request.api_key)
+    for number, (actions, changes) in enumerate(
+        zip_longest(grants, per_event(_changes(call, response)))
+    ):
+        if number:
+            await asyncio.sleep(0)
+        fields: dict[str, Any] = {"resources": _describe(actions)} if actions else {}
+        if changes:
+            fields["changes"] = changes
+            if text_of is not None:
+                fields["changed"] = [text_of(each) for each in changes if "unconfirmed" not in each]
+        _audit(call, allowed=True, **fields)
+
+
+def _changes(call: Call, response: Answer | None) -> Iterator[Change]:
+    describe = CHANGES.get(call.request.api_key)
+    if describe is None or getattr(call.body, "validate_only", False):
+        return
+    if response is None:
+        yield dict(UNCONFIRMED)
+        return
+    for result, change in describe(call.body, response):
+        if not (code := result.get("error_code")):
+            yield change
+        elif code in _MAY_HAVE_SUCCEEDED:
+            yield change | UNCONFIRMED
+
+
+def _describe(actions: Sequence[Action]) -> list[str]:
+    return [
+        f"{operation.name} {resource.name} {name[:256]}"
+        for operation, resource, name in dict.fromkeys(actions)
+    ]
+
+
+def _acl_text(change: Change) -> str:
+    return "{} {} from {} {} {} {} {}".format(*change.values())
+
+
+def _quota_text(change: Change) -> str:
+    names = sorted(change["entity"].items(), reverse=True)
+    entity = " ".join(f"{kind}={name or '<default>'}" for kind, name in names)
+    return f"{entity} {change['key']}={'none' if change['value'] is None else int(change['value'])}"
+
+
+_TEXTS: Final[Mapping[ApiKey, Callable[[Change], str]]] = {
+    ApiKey.CREATE_ACLS: _acl_text,
+    ApiKey.DELETE_ACLS: _acl_text,
+    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: lambda change: change["user"],
+    ApiKey.ALTER_CLIENT_QUOTAS: _quota_text,
+}
+"""The released field `changed`, which has each change as a line of text."""

@@ -1,0 +1,138 @@
+"""The `changes` of audit events, and those that each RPC makes to topics, configs or access."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.errors import DeadlineExceededError, UnavailableError
+from aquifer_core.text.escaping import shortened
+
+from aquifer_rpc.auth.audit import describe_target
+
+Change = dict[str, Any]
+"""One thing that was changed. Its fields are listed in docs/secure/audit.md."""
+
+UNCONFIRMED: Final = {"unconfirmed": True}
+"""Marks a change whose request ended without an answer, so that it may have been made."""
+_EVENT_CHARACTERS: Final = 100_000
+"""Well below the size at which the log cuts a list."""
+
+
+def config_entry(key: str, value: str | None, operation: str = "SET") -> Change:
+    """Has the value only for a known topic config, because any other may be a secret."""
+    entry = {"key": shortened(key), "operation": operation}
+    definition = TOPIC_DEFINITIONS.get(key)
+    if value is not None and definition is not None and not definition.sensitive:
+        entry["value"] = shortened(value)
+    return entry
+
+
+def per_event(changes: Iterable[Change]) -> Iterator[list[Change]]:
+    """Splits changes among events, so that none is cut off."""
+    some: list[Change] = []
+    size = 0
+    for each in changes:
+        some.append(each)
+        if (size := size + len(repr(each))) > _EVENT_CHARACTERS:
+            yield some
+            some, size = [], 0
+    if some:
+        yield some
+
+
+async def with_changes(
+    method: str, request: Any, handling: Awaitable[Any], report: Callable[[list[Change]], None]
+) -> Any:
+    """Awaits the response to an RPC of `CHANGES`, and reports what it has changed."""
+    if getattr(request, "validate_only", False):
+        return await handling
+    try:
+        response = await handling
+    except (asyncio.CancelledError, DeadlineExceededError, UnavailableError):
+        report([describe_target(request) | UNCONFIRMED])
+        raise
+    report(list(CHANGES[method](request, response)))
+    return response
+
+
+def _succeeded(requested: Iterable[Any], response: Any) -> Iterator[tuple[Any, Any]]:
+    pairs = zip(requested, response.results, strict=False)
+    return ((asked, result) for asked, result in pairs if not result.error_reason)
+
+
+def _created_topics(request: Any, response: Any) -> Iterator[Change]:
+    for topic, result in _succeeded(request.topics, response):
+        yield {
+            "topic": result.name,
+            "topic_id": result.topic_id,
+            "partitions": len(result.topic.partitions or topic.assignments) or topic.num_partitions,
+            "configs": [config_entry(*each) for each in sorted(topic.configs.items())],
+        }
+
+
+def _deleted_topics(_request: Any, response: Any) -> Iterator[Change]:
+    for each in response.results:
+        if not each.error_reason:
+            yield {"topic": each.name, "topic_id": each.topic_id}
+
+
+def _added_partitions(request: Any, response: Any) -> Iterator[Change]:
+    for topic, _ in _succeeded(request.topics, response):
+        yield {"topic": topic.name, "partitions": topic.total_count}
+
+
+def _altered_configs(request: Any, _response: Any) -> Iterator[Change]:
+    configs = [
+        config_entry(
+            each.key,
+            each.value if each.HasField("value") else None,
+            _enum_name(each, "operation").removeprefix("CONFIG_OPERATION_"),
+        )
+        for each in request.changes
+    ]
+    kind = _enum_name(request, "resource_type").removeprefix("CONFIG_RESOURCE_TYPE_")
+    yield {"resource_type": kind, "resource_name": request.resource_name, "configs": configs}
+
+
+def _enum_name(message: Any, field: str) -> str:
+    number = getattr(message, field)
+    value = message.DESCRIPTOR.fields_by_name[field].enum_type.values_by_number.get(number)
+    return str(number if value is None else value.name)
+
+
+def _changed_partitions(requested: Iterable[Any], response: Any) -> Iterable[Any]:
+    """A response without results means that all succeeded."""
+    if not response.results:
+        return requested
+    return (asked for asked, result in _succeeded(requested, response) if result.changed)
+
+
+def _elected(request: Any, response: Any) -> Iterator[Change]:
+    for each in _changed_partitions(request.partitions, response):
+        yield {"topic": each.topic, "partition": each.partition, "unclean": request.unclean}
+
+
+def _reassigned(request: Any, response: Any) -> Iterator[Change]:
+    for each in _changed_partitions(request.reassignments, response):
+        yield {"topic": each.topic, "partition": each.partition, "replicas": list(each.replicas)}
+
+
+def _as_requested(request: Any, _response: Any) -> Iterator[Change]:
+    yield describe_target(request)
+
+
+_PACKAGE: Final = "/aquifer.metadata.v1"
+CHANGES: Final[Mapping[str, Callable[[Any, Any], Iterator[Change]]]] = {
+    f"{_PACKAGE}.ClusterMetadataService/CreateTopics": _created_topics,
+    f"{_PACKAGE}.ClusterMetadataService/DeleteTopics": _deleted_topics,
+    f"{_PACKAGE}.ClusterMetadataService/CreatePartitions": _added_partitions,
+    f"{_PACKAGE}.ClusterMetadataService/AlterConfigs": _altered_configs,
+    f"{_PACKAGE}.ClusterMetadataService/ElectLeaders": _elected,
+    f"{_PACKAGE}.ClusterMetadataService/ReassignPartitions": _reassigned,
+    f"{_PACKAGE}.ClusterMetadataService/RemoveBroker": _as_requested,
+    f"{_PACKAGE}.AccessControlService/AlterAccessControl": _as_requested,
+    f"{_PACKAGE}.AccessControlService/AlterClientQuotas": _as_requested,
+    f"{_PACKAGE}.AccessControlService/ConfirmAccessControl": _as_requested,
+    f"{_PACKAGE}.AuditService/AcceptGaps": _as_requested,
+}
