@@ -374,11 +374,12 @@ async def test_key_rotation_covers_the_files(world, services, ring):
     ring.put("b")
     ring.activate("b")
 
-    async def only_the_file_needs_the_key():
+    async def the_file_and_the_mirror_need_the_key():
         usage = (await services.admin.run("keys", "usage", "a", "--json")).document
-        return usage["active"] == ["b"] and usage["needed"] and usage["usage"][0]["kind"] == "wal"
+        kinds = {each["kind"] for each in usage["usage"]}
+        return usage["active"] == ["b"] and usage["needed"] and kinds == {"journal", "wal"}
 
-    await eventually(only_the_file_needs_the_key)
+    await eventually(the_file_and_the_mirror_need_the_key)
     assert (await services.admin.json("keys", "rewrap", "a"))["wal_files_rewrapped"] == 1
     ring.remove("a", active="b")
     async with (
