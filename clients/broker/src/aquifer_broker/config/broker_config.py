@@ -23,6 +23,7 @@ from aquifer_broker.config.listeners import (
     parse_listeners,
     parse_protocol_map,
 )
+from aquifer_broker.config.oauth import is_login_key
 from aquifer_broker.config.read_replica import with_replica_settings
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
@@ -216,6 +217,7 @@ def is_known_key(key: str) -> bool:
     return (
         definition_of(key) is not None
         or listener_of(key) is not None
+        or is_login_key(key)
         or key.startswith((STORAGE_PREFIX, METADATA_PREFIX))
     )
 

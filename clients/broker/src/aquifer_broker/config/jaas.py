@@ -3,6 +3,17 @@
 import re
 from typing import Final
 
+TRUST_OPTIONS: Final = tuple(
+    f"ssl.truststore.{each}" for each in ("location", "password", "type", "certificates")
+)
+"""With these options of OAUTHBEARER, the broker verifies the identity provider."""
+
+_MODULES: Final = {"PLAIN": "plain.Plain", "OAUTHBEARER": "oauthbearer.OAuthBearer"}
+# With the others, a Kafka broker gets a token for itself.
+_OAUTH_OPTION: Final = re.compile(
+    "|".join(map(re.escape, TRUST_OPTIONS))
+    + r"|clientId|clientSecret|scope|(extension_|unsecuredLogin).+"
+)
 _COMMENT: Final = r"/\*.*?\*/|//[^\n]*"
 _TOKEN: Final = re.compile(
     rf"""\s+|{_COMMENT}|("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[\w.$@-]+|[=;])""", re.DOTALL
@@ -17,7 +28,7 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
     Raises:
         ValueError: The syntax is invalid, or the module or an option is not supported.
     """
-    kind = "plain.Plain" if mechanism == "PLAIN" else "scram.Scram"
+    kind = _MODULES.get(mechanism, "scram.Scram")
     module = f"org.apache.kafka.common.security.{kind}LoginModule"
     tokens = _tokens(text)
     if len(tokens) < 2 or tokens[0] != module or tokens[1].lower() not in _FLAGS:
@@ -31,18 +42,28 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
         if tokens[start + 1] != "=" or tokens[start + 2] in ("=", ";"):
             raise ValueError(f'option {number} must have the form name="value"')
         name, value = _unquote(tokens[start]), _unquote(tokens[start + 2])
-        is_user = mechanism == "PLAIN" and name.startswith("user_") and name != "user_"
-        if not is_user and name not in ("username", "password"):
-            raise ValueError(
-                f"option {number} must be username, password or, for PLAIN, user_<name>"
-            )
+        _check_name(number, name, mechanism)
         if re.search(r"\$\{\w+:.*\}", value):
-            raise ValueError("config providers are not supported; use aquifer.sasl.users.file")
+            remedy = (
+                "write the value" if mechanism == "OAUTHBEARER" else "use aquifer.sasl.users.file"
+            )
+            raise ValueError(f"config providers are not supported; {remedy}")
         if not value or options.setdefault(name, value) != value:
             raise ValueError(f"option {number} is empty or repeated; give it one value")
     if ("username" in options) != ("password" in options):
         raise ValueError("give both username and password, or neither")
     return options
+
+
+def _check_name(number: int, name: str, mechanism: str) -> None:
+    is_user = mechanism == "PLAIN" and name.startswith("user_") and name != "user_"
+    if mechanism == "OAUTHBEARER":
+        if not _OAUTH_OPTION.fullmatch(name):
+            raise ValueError(
+                f"option {number} is not supported; tokens must be signed, and the options are {', '.join(TRUST_OPTIONS)}"
+            )
+    elif not is_user and name not in ("username", "password"):
+        raise ValueError(f"option {number} must be username, password or, for PLAIN, user_<name>")
 
 
 def _tokens(text: str) -> list[str]:

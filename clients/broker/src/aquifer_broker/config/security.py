@@ -10,19 +10,27 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.jaas import parse_jaas
+from aquifer_broker.config.oauth import OAuthSettings, parse_oauth
+from aquifer_broker.config.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import PrincipalMapper
-from aquifer_broker.config.security_keys import LISTENER_DEFINITIONS, MECHANISMS, listener_of
+from aquifer_broker.config.security_keys import (
+    LISTENER_DEFINITIONS,
+    MAX_REAUTH,
+    MECHANISMS,
+    listener_of,
+)
 from aquifer_broker.config.settings import fields_from
 
 _UNSUPPORTED: Final = re.compile(
     r"authorizer\.|principal\.builder|delegation\.token\.(secret|master)\.key|security\.providers"
     r"|\.policy\.class\.name|\.connections\.max\.reauth\.ms|^aquifer\.(auth|tls)\."
 )
-# PEM files have no store passwords, and `ssl.protocol` only names a Java provider's algorithm.
+# A store's password is unused on an unknown listener, and `ssl.protocol` only names a Java provider's algorithm.
 _HARMLESS: Final = re.compile(
     r"(^|\.)(ssl\.(keystore|truststore)\.password|ssl\.protocol|sasl\.mechanism\.controller\.protocol)$"
 )
-_SWITCHES: Final = ("authorizer.class.name", "connections.max.reauth.ms", "ssl.client.auth")
+_SWITCHES: Final = ("authorizer.class.name", MAX_REAUTH, "ssl.client.auth")
+_REAUTH_DEFINITION: Final = next(each for each in LISTENER_DEFINITIONS if each.name == MAX_REAUTH)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +40,8 @@ class ListenerSecurity:
     Attributes:
         values: The broker's values with the listener's overrides.
         jaas: The options of each enabled SASL mechanism; empty on other listeners.
+        oauth: Set if OAUTHBEARER is enabled.
+        reauth_ms_by_mechanism: Overrides of `max_reauth_ms`.
     """
 
     name: str
@@ -46,6 +56,8 @@ class ListenerSecurity:
     login_timeout_ms: Annotated[int, "aquifer.authentication.timeout.ms"]
     failed_login_delay_ms: Annotated[int, "connection.failed.authentication.delay.ms"]
     max_reauth_ms: Annotated[int, "connections.max.reauth.ms"]
+    oauth: OAuthSettings | None = None
+    reauth_ms_by_mechanism: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def has_tls(self) -> bool:
@@ -201,6 +213,12 @@ def _listener(
         values=values,
         jaas=jaas,
         mapper=mapper,
+        oauth=parse_oauth(prefix, properties, jaas[OAUTHBEARER]) if OAUTHBEARER in jaas else None,
+        reauth_ms_by_mechanism={
+            each: _REAUTH_DEFINITION.parse(properties[key], key)
+            for each in jaas
+            if (key := f"{prefix}{each.lower()}.{MAX_REAUTH}") in properties
+        },
         **fields_from(ListenerSecurity, values),
     )
 
@@ -209,8 +227,8 @@ def _check_tls(
     values: Mapping[str, Any], invalid: Callable[[str, str], Exception]
 ) -> PrincipalMapper:
     for key in ("ssl.keystore.type", "ssl.truststore.type"):
-        if values[key].upper() != "PEM":
-            raise invalid(key, "convert the store to PEM and set the type to PEM")
+        if values[key].upper() not in ("PEM", "PKCS12", "JKS", "JCEKS"):
+            raise invalid(key, "convert the store to PEM or PKCS12, and set the type to that")
     if not {"TLSv1.2", "TLSv1.3"} & set(values["ssl.enabled.protocols"]):
         raise invalid("ssl.enabled.protocols", "include TLSv1.2 or TLSv1.3")
     try:
@@ -238,7 +256,15 @@ def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
     if not listener.jaas:
         return None
     key = "sasl.mechanism.inter.broker.protocol"
-    mechanism: str = (listener.values[key] or next(iter(listener.jaas))).upper()
+    with_password = (each for each in listener.jaas if each != OAUTHBEARER)
+    mechanism: str = (listener.values[key] or next(with_password, OAUTHBEARER)).upper()
+    if mechanism == OAUTHBEARER:
+        raise refusal(
+            key,
+            mechanism,
+            "brokers do not sign in to each other with tokens, because replication would stop with the identity provider;"
+            f" enable SCRAM-SHA-512 on listener {listener.name} and use that, or set inter.broker.listener.name to an SSL listener",
+        )
     if mechanism not in listener.jaas:
         raise refusal(
             key, mechanism, f"listener {listener.name} enables {', '.join(listener.jaas)}"

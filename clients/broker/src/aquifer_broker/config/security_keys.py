@@ -7,8 +7,10 @@ from aquifer_core.cluster_metadata.access import SCRAM_HASHES
 from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
 from aquifer_broker.config.listeners import PROTOCOLS
+from aquifer_broker.config.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
 
-MECHANISMS: Final = (*SCRAM_HASHES, "PLAIN")
+MECHANISMS: Final = (*SCRAM_HASHES, "PLAIN", OAUTHBEARER)
+MAX_REAUTH: Final = "connections.max.reauth.ms"
 AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 _AUTHORIZERS: Final = ("", AUTHORIZER, "kafka.security.authorizer.AclAuthorizer")
 _PRINCIPAL_BUILDER: Final = (
@@ -22,7 +24,7 @@ LISTENER_DEFINITIONS: Final = (
         "ssl.keystore.location",
         _S,
         None,
-        "PEM file with the private key and certificate chain of TLS listeners.",
+        "PEM or PKCS12 file with the private key and certificate chain of TLS listeners.",
     ),
     define(
         "aquifer.ssl.key.location",
@@ -30,15 +32,34 @@ LISTENER_DEFINITIONS: Final = (
         None,
         "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
     ),
-    define("ssl.key.password", _S, None, "Password of the private key.", sensitive=True),
+    define("ssl.key.password", _S, None, "Password of a private key in PEM.", sensitive=True),
     define(
         "ssl.truststore.location",
         _S,
         None,
-        "PEM file with the CA certificates used to verify clients and other brokers.",
+        "PEM or PKCS12 file with the CA certificates used to verify clients and other brokers.",
     ),
-    define("ssl.keystore.type", _S, "PEM", "Must be `PEM` on a TLS listener."),
-    define("ssl.truststore.type", _S, "PEM", "Must be `PEM` on a TLS listener."),
+    *(
+        definition
+        for store, name in (("keystore", "key store"), ("truststore", "trust store"))
+        for definition in (
+            define(
+                f"ssl.{store}.type",
+                _S,
+                "PEM",
+                "`PEM`, `PKCS12` or `JKS`. The file's content decides, and must be PEM or PKCS12.",
+            ),
+            define(
+                f"ssl.{store}.password", _S, None, f"Password of a PKCS12 {name}.", sensitive=True
+            ),
+            define(
+                f"aquifer.ssl.{store}.password.file",
+                _S,
+                None,
+                f"File with that password, instead of `ssl.{store}.password`. It is read whenever the store is.",
+            ),
+        )
+    ),
     define(
         "ssl.enabled.protocols",
         _LIST,
@@ -62,7 +83,7 @@ LISTENER_DEFINITIONS: Final = (
         "sasl.enabled.mechanisms",
         _LIST,
         (),
-        "Mechanisms of SASL listeners: any of `SCRAM-SHA-256`, `SCRAM-SHA-512` and `PLAIN`.",
+        "Mechanisms of SASL listeners: any of `SCRAM-SHA-256`, `SCRAM-SHA-512`, `PLAIN` and `OAUTHBEARER`.",
     ),
     define(
         "aquifer.sasl.users.file",
@@ -92,10 +113,10 @@ LISTENER_DEFINITIONS: Final = (
         validator=at_least(0),
     ),
     define(
-        "connections.max.reauth.ms",
+        MAX_REAUTH,
         ConfigType.LONG,
         0,
-        "SASL clients must authenticate again within this time (KIP-368); 0 for never.",
+        "SASL clients must authenticate again within this time (KIP-368); 0 for never. A session also ends with its token. Also takes the prefix `listener.name.<listener>.<mechanism>.`.",
         validator=at_least(0),
     ),
 )
@@ -103,11 +124,12 @@ LISTENER_DEFINITIONS: Final = (
 
 SECURITY_DEFINITIONS: Final = (
     *LISTENER_DEFINITIONS,
+    *OAUTH_DEFINITIONS,
     define(
         "sasl.jaas.config",
         _S,
         None,
-        "Users of PLAIN, and the login for other brokers. Needs the prefix `listener.name.<listener>.<mechanism>.`.",
+        "Users of PLAIN, the login for other brokers, and the trust store for an identity provider. Needs the prefix `listener.name.<listener>.<mechanism>.`.",
         sensitive=True,
     ),
     define(
@@ -121,7 +143,7 @@ SECURITY_DEFINITIONS: Final = (
         "sasl.mechanism.inter.broker.protocol",
         _S,
         None,
-        "SASL mechanism used towards other brokers. Unset: the first enabled one.",
+        "SASL mechanism used towards other brokers. Unset: the first enabled one other than OAUTHBEARER.",
     ),
     define(
         "aquifer.sasl.inter.broker.user",
@@ -162,7 +184,9 @@ SECURITY_DEFINITIONS: Final = (
 _LISTENER_KEY: Final = re.compile(
     r"listener\.name\.(?P<listener>[a-z0-9_.-]+?)\.(?:"
     + "|".join(re.escape(each.name) for each in LISTENER_DEFINITIONS)
-    + rf"|(?:{'|'.join(MECHANISMS).lower()})\.sasl\.jaas\.config)"
+    + rf"|(?:{'|'.join(MECHANISMS).lower()})\.(?:sasl\.jaas\.config|{re.escape(MAX_REAUTH)})"
+    + rf"|(?:oauthbearer\.)?(?:{'|'.join(re.escape(each.name) for each in OAUTH_DEFINITIONS)})"
+    + rf"|oauthbearer\.{re.escape(HANDLER_KEY)})"
 )
 
 

@@ -22,15 +22,24 @@ class Authentication(Protocol):
     Attributes:
         user: The claimed name. It is proven once `is_complete`.
         is_raw: Tokens come without Kafka's request header, as after SaslHandshake v0.
+        expires_s: When the credential ends, in seconds since the epoch; infinite for a password.
+        refusal: Why the exchange is bound to fail, if the mechanism has one more round to say so.
     """
 
     mechanism: str
     user: str
     is_raw: bool
     is_complete: bool
+    expires_s: float
+    refusal: str | None
 
-    def step(self, token: bytes) -> bytes | None:
-        """The response to a token; None if authentication failed. `InvalidRequestError`: it is past a limit."""
+    async def step(self, token: bytes) -> bytes | None:
+        """The response to a token; None if authentication failed.
+
+        Raises:
+            InvalidRequestError: It failed, and the text says why.
+            UnavailableError: The token cannot be judged now.
+        """
 
 
 class Route(NamedTuple):

@@ -10,6 +10,8 @@ import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.files import TlsFiles
 
+from aquifer_broker.protocol.key_stores import KeyStores
+
 logger = structlog.get_logger(__name__)
 
 _KEYSTORE: Final = "ssl.keystore.location"
@@ -41,20 +43,19 @@ class ListenerTls:
             InvalidConfigurationError: a key is missing, or a file is missing or cannot be used.
         """
         self.interval_s = interval_s
-        self._keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
-        self._key = Path(value("aquifer.ssl.key.location") or self._keystore)
+        keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
         enabled = value("ssl.enabled.protocols") or _VERSIONS
         self._versions = [version for name, version in _VERSIONS.items() if name in enabled]
         self._checks_host_name = value("ssl.endpoint.identification.algorithm") != ""
-        self._password = value("ssl.key.password")
         self._verify_mode = _MODES[value(_CLIENT_AUTH) or "none"]
-        self._truststore = _truststore(value(_TRUSTSTORE), self._verify_mode)
+        truststore = _truststore(value(_TRUSTSTORE), self._verify_mode)
+        self._stores = KeyStores(keystore, truststore, value)
         try:
             self._files = TlsFiles(
-                authorities=self._truststore,
-                certificates=self._keystore,
-                key=self._key,
-                password=self._password,
+                authorities=truststore,
+                certificates=keystore,
+                key=self._stores.key,
+                read=self._stores.read,
                 interval_s=interval_s,
             )
             self._made_of = self._files.material
@@ -62,7 +63,7 @@ class ListenerTls:
         except (InvalidConfigurationError, OSError, ValueError) as error:
             raise InvalidConfigurationError(
                 f"the files of the SSL listener cannot be used: {error}",
-                metadata={"key": _KEYSTORE, "value": str(self._keystore)},
+                metadata={"key": _KEYSTORE, "value": str(keystore)},
             ) from error
         self._refused = False
         self.context: ssl.SSLContext = _ReloadingContext(lambda: self._newest)
@@ -88,26 +89,28 @@ class ListenerTls:
         except (OSError, ValueError) as error:
             # The files changed again, or the key is too weak; retry at the next check.
             if not self._refused:
-                logger.warning("tls_files_refused", files=[str(self._keystore)], error=str(error))
+                logger.warning(
+                    "tls_files_refused", files=[str(self._stores.keystore)], error=str(error)
+                )
             self._refused = True
             return
         self._made_of = material
         self._refused = False
 
     def _make_client_context(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(cafile=self._truststore)
-        context.load_cert_chain(self._keystore, self._key, self._password or "")
+        context = ssl.create_default_context(**self._stores.trust(self._files.material))
+        self._stores.load_identity(context, self._files.material)
         context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
         context.check_hostname = self._checks_host_name
         return context
 
     def _made(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        # With no password at all, OpenSSL would ask for one at the terminal.
-        context.load_cert_chain(self._keystore, self._key, self._password or "")
+        material = self._files.material
+        context = ssl.create_default_context(
+            ssl.Purpose.CLIENT_AUTH, **self._stores.trust(material)
+        )
+        self._stores.load_identity(context, material)
         context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
-        if self._truststore is not None:
-            context.load_verify_locations(self._truststore)
         context.verify_mode = self._verify_mode
         return context
 
@@ -135,7 +138,7 @@ class _ReloadingContext(ssl.SSLContext):
 def _needed(key: str, location: str | None) -> str:
     if not location:
         raise InvalidConfigurationError(
-            f"{key} is missing: an SSL listener needs a PEM file with its key and certificates",
+            f"{key} is missing: an SSL listener needs a PEM or PKCS12 file with its key and certificates",
             metadata={"key": key, "value": ""},
         )
     return location
@@ -146,7 +149,7 @@ def _truststore(location: str | None, mode: ssl.VerifyMode) -> Path | None:
         return Path(location)
     if mode is not ssl.CERT_NONE:
         raise InvalidConfigurationError(
-            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM file with the CAs of the"
+            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM or PKCS12 file with the CAs of the"
             " client certificates",
             metadata={"key": _TRUSTSTORE, "value": ""},
         )

@@ -1,22 +1,27 @@
 """Establishes the principal of each connection, and serves SaslHandshake and SaslAuthenticate."""
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.auth.audit import audit
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.config.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.config.security import SecurityConfig
-from aquifer_broker.protocol.client import ANONYMOUS, Client, Reply
+from aquifer_broker.protocol.client import ANONYMOUS, Authentication, Client, Reply
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.cache import AccessCache
 from aquifer_broker.security.users import StaticUsers
+
+if TYPE_CHECKING:
+    from aquifer_broker.security.oauth.components import OAuth
 
 _BEFORE_AUTHENTICATION: Final = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE)
 _MAX_LIFETIME_MS: Final = 2**40
@@ -26,11 +31,16 @@ class Authenticator:
     """Authenticates the connections of all listeners. `users` has an entry for each SASL listener."""
 
     def __init__(
-        self, config: SecurityConfig, users: Mapping[str, StaticUsers], cache: AccessCache
+        self,
+        config: SecurityConfig,
+        users: Mapping[str, StaticUsers],
+        cache: AccessCache,
+        oauth: "OAuth | None" = None,
     ) -> None:
         self._config = config
         self._users = users
         self._cache = cache
+        self._oauth = oauth
 
     def identify(self, client: Client, certificate: bytes | None) -> None:
         """Sets the principal of a new connection; `certificate` was verified by TLS."""
@@ -75,57 +85,86 @@ class Authenticator:
         if mechanism not in enabled:
             _reject(client, ANONYMOUS, "the SASL mechanism is not enabled")
             return {"error_code": ErrorCode.unsupported_sasl_mechanism, "mechanisms": enabled}
-        from aquifer_broker.security.mechanisms import SaslExchange  # noqa: PLC0415
+        is_raw = call.version == 0
+        if mechanism == OAUTHBEARER:
+            assert self._oauth is not None
+            client.sasl = self._oauth.exchange(client.listener, is_raw=is_raw)
+        else:
+            from aquifer_broker.security.mechanisms import SaslExchange  # noqa: PLC0415
 
-        client.sasl = SaslExchange(
-            mechanism, self._users[client.listener], self._cache.verifier, is_raw=call.version == 0
-        )
+            users = self._users[client.listener]
+            client.sasl = SaslExchange(mechanism, users, self._cache.verifier, is_raw=is_raw)
         return {"error_code": ErrorCode.none, "mechanisms": enabled}
 
     async def authenticate(self, call: Call) -> Answer:
-        """Processes one token. After a failure the connection is closed."""
-        client = call.client
-        if client.sasl is None:
+        """Processes one token. After a failure the connection is closed.
+
+        Raises:
+            UnavailableError: The token cannot be judged now. That closes the connection without a response,
+                because clients retry after a disconnect, but give up after a failed authentication.
+        """
+        client, exchange = call.client, call.client.sasl
+        if exchange is None:
             return Sparse(
                 error_code=ErrorCode.illegal_sasl_state,
                 error_message="no SASL handshake is in progress",
             )
         token = await self._step(client, call.body.auth_bytes)
         if token is None:
+            is_oauth = exchange.mechanism == OAUTHBEARER
+            usual = "invalid token" if is_oauth else "invalid user name or password"
             return Sparse(
                 error_code=ErrorCode.sasl_authentication_failed,
-                error_message="Authentication failed: invalid user name or password",
+                error_message=f"Authentication failed: {exchange.refusal or usual}",
             )
-        return Sparse(
-            auth_bytes=token,
-            session_lifetime=self._lifetime_ms(client) if client.sasl is None else 0,
-        )
+        lifetime_ms = self._lifetime_ms(client, exchange) if exchange.is_complete else None
+        return Sparse(auth_bytes=token, session_lifetime=lifetime_ms or 0)
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
         exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
         reason = f"invalid {exchange.mechanism} credentials"
         try:
-            response = exchange.step(token) if len(token) <= listener.max_login_bytes else None
+            response = (
+                await exchange.step(token) if len(token) <= listener.max_login_bytes else None
+            )
         except InvalidRequestError as error:
             response, reason = None, error.message
         principal = f"User:{exchange.user}"
+        if exchange.refusal:
+            # Recorded with the challenge, because many clients leave without replying to it.
+            if response is None:
+                client.is_rejected = True
+            else:
+                _record_failure(client, ANONYMOUS, exchange.refusal)
+                await asyncio.sleep(listener.failed_login_delay_ms / 1000)
+            return response
         if response is None or client.principal not in (None, principal):
             _reject(client, principal, reason)
             await asyncio.sleep(listener.failed_login_delay_ms / 1000)
             return None
         if exchange.is_complete:
             client.principal, client.sasl = principal, None
-            if lifetime_ms := self._lifetime_ms(client):
-                client.expires_s = time.monotonic() + lifetime_ms / 1000
+            lifetime_ms = self._lifetime_ms(client, exchange)
+            client.expires_s = (
+                math.inf if lifetime_ms is None else time.monotonic() + lifetime_ms / 1000
+            )
         return response
 
-    def _lifetime_ms(self, client: Client) -> int:
-        return min(self._config.listeners[client.listener].max_reauth_ms, _MAX_LIFETIME_MS)
+    def _lifetime_ms(self, client: Client, exchange: Authentication) -> int | None:
+        """None for a session without an end. As in Kafka, 0 if its token is valid only by the clock skew."""
+        listener = self._config.listeners[client.listener]
+        most_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
+        left_ms = min(most_ms or math.inf, (exchange.expires_s - time.time()) * 1000)
+        return None if left_ms == math.inf else int(min(max(left_ms, 0), _MAX_LIFETIME_MS))
 
 
 def _reject(client: Client, claimed: str, reason: str) -> None:
     client.is_rejected = True
+    _record_failure(client, claimed, reason)
+
+
+def _record_failure(client: Client, claimed: str, reason: str) -> None:
     audit(
         principal=client.principal or ANONYMOUS,
         claimed=claimed[:256],

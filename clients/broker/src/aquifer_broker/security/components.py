@@ -2,15 +2,19 @@
 
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, AccessStore, Operation, ResourceType
+from aquifer_core.health.findings import Finding
 from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.jaas import TRUST_OPTIONS
+from aquifer_broker.config.oauth import is_login_key
+from aquifer_broker.config.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.peers.client import SendRequest
 from aquifer_broker.protocol.client import ANONYMOUS, Client
@@ -18,6 +22,9 @@ from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_broker.security.authentication import Authenticator
 from aquifer_broker.security.cache import AccessCache
 from aquifer_broker.security.users import StaticUsers
+
+if TYPE_CHECKING:
+    from aquifer_broker.security.oauth.components import OAuth
 
 logger = structlog.get_logger(__name__)
 
@@ -43,7 +50,12 @@ class Security:
         self.cache = AccessCache(
             config.lasting_dirs, allow_by_default=config.allow_everyone_if_no_acl
         )
-        self.authenticator = Authenticator(security, self.users, self.cache)
+        self.oauth: OAuth | None = None
+        if with_oauth := {each.name: each.oauth for each in listeners if each.oauth}:
+            from aquifer_broker.security.oauth import components  # noqa: PLC0415
+
+            self.oauth = components.OAuth(with_oauth)
+        self.authenticator = Authenticator(security, self.users, self.cache, self.oauth)
 
     async def start(self, starting: AsyncExitStack, store: AccessStore, view: ClusterView) -> None:
         """Loads the ACLs and keeps everything current until `starting` closes."""
@@ -62,7 +74,14 @@ class Security:
             await starting.enter_async_context(
                 SupervisedLoop("TLS files of listeners", self._reload, interval_s=_RELOAD_S)
             )
+        if self.oauth:
+            await self.oauth.start(starting)
         self._warn()
+        self._warn_of_oauth()
+
+    async def findings(self, broker: str) -> list[Finding]:
+        """What keeps clients from signing in to the broker with that name."""
+        return await self.oauth.findings(broker) if self.oauth else []
 
     def is_unrestricted(self, client: Client) -> bool:
         """Whether a client needs no ACLs."""
@@ -101,6 +120,26 @@ class Security:
         if listener.has_tls and listener.client_auth != "none":
             return listener.mapper.principal(subject_of(self.tls[listener.name].certificate))
         return ANONYMOUS
+
+    def _warn_of_oauth(self) -> None:
+        # Without a SASL listener, `_warn` names the keys that have no prefix.
+        given = [
+            each for each in self._broker.properties if self.users or each.startswith("listener.")
+        ]
+        unused = list(filter(is_login_key, given))
+        if self.oauth:
+            needs = "a token of the broker's own, which it never uses"
+            unused += [
+                f"{option} of listener.name.{name.lower()}.oauthbearer.sasl.jaas.config"
+                for name, listener in self.config.listeners.items()
+                for option in listener.jaas.get(OAUTHBEARER, ())
+                if option not in TRUST_OPTIONS
+            ]
+        else:
+            needs = f"a listener with {OAUTHBEARER}"
+            unused += [each for each in given if "oauthbearer." in each and each not in unused]
+        if unused:
+            logger.warning("key_without_effect", key=", ".join(unused), needs=needs)
 
     def _warn(self) -> None:
         config = self.config

@@ -1,5 +1,6 @@
 """Both sides of SASL PLAIN (RFC 4616) and SCRAM (RFC 5802, through scramp)."""
 
+import math
 import unicodedata
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
@@ -28,16 +29,13 @@ class SaslExchange:
         self.is_raw = is_raw
         self.user = ""
         self.is_complete = False
+        self.expires_s = math.inf
+        self.refusal: str | None = None
         self._users = users
         self._stored = stored
         self._scram: Any = None
 
-    def step(self, token: bytes) -> bytes | None:
-        """The response to a token; None if authentication failed.
-
-        Raises:
-            InvalidRequestError: A SCRAM token is past a limit.
-        """
+    async def step(self, token: bytes) -> bytes | None:
         try:
             text = token.decode()
             return (

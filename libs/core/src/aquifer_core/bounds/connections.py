@@ -18,6 +18,15 @@ SCRAM_LOGIN_NAME: Final = Bound(
     "User name in a SCRAM login", 1_024, "characters", "Use a shorter user name."
 )
 """After Unicode normalization, which can turn one character into 18."""
+KEY_SET_BYTES: Final = Bound(
+    "Size of an identity provider's key set", 1 << 20, "bytes", "Publish only the current keys."
+)
+SIGNING_KEYS: Final = Bound(
+    "Keys in an identity provider's key set", 1_000, "keys", "Publish only the current keys."
+)
+KEY_SET_READ: Final = Bound(
+    "Time to read an identity provider's key set", 5, "seconds", "Serve it from a nearer place."
+)
 REQUEST_STALL: Final = Bound(
     "Stall of a request while others wait for memory",
     3,

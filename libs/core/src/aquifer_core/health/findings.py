@@ -36,6 +36,7 @@ class FindingCode(StrEnum):
     CHECK_FAILED = "check_failed", "error", "Something could not be checked. Remove the cause, which is often another finding."
     CHECK_SKIPPED = "check_skipped", "warning", "A process does not offer a check, for example until it is upgraded."
     CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database, or two Apache Kafka clusters have one topic id. Correct the address."
+    PROVIDER_UNREACHABLE = "provider_unreachable", "warning", "A broker cannot read the identity provider's signing keys, and uses those that it has. An error if it has none."
     CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s. Synchronize it."
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket. Rebuild it."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits. Change it."

@@ -761,6 +761,21 @@ KAFKA_CONNECTIONS_REFUSED: Final = Metric(
     doc="Connections refused at a limit, or closed to make room for another.",
     attributes=(KAFKA_LISTENER, CONNECTION_LIMIT),
 )
+JWKS_URL: Final = Attribute(
+    key="aquifer.oauth.jwks_url", doc="URL of an identity provider's keys, without its query."
+)
+JWKS_READ_SPAN: Final = Span(
+    name="oauth/read_keys",
+    doc="A broker reads the identity provider's signing keys.",
+    attributes=(JWKS_URL,),
+)
+JWKS_READS: Final = Metric(
+    name="aquifer.oauth.key_reads",
+    unit="{read}",
+    kind=InstrumentKind.COUNTER,
+    doc="Reads of the identity provider's signing keys: `ok` or `failed`.",
+    attributes=(OUTCOME,),
+)
 WAL_FILES: Final = Metric(
     name="aquifer.wal.files",
     unit="{file}",

@@ -3,8 +3,9 @@
 import codecs
 import ssl
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -48,6 +49,7 @@ class TlsFiles:
         key: Path | None,
         interval_s: float,
         password: str | None = None,
+        read: Callable[[], TlsMaterial] | None = None,
     ) -> None:
         """Reads the files. Certificates and key may be in one file.
 
@@ -56,6 +58,7 @@ class TlsFiles:
             certificates: this side's certificate chain.
             key: private key of the chain's first certificate.
             interval_s: `current` checks the files at most this often.
+            read: replaces `read_pem_files`, for files of another format.
 
         Raises:
             InvalidConfigurationError: a file is unreadable, or the key does not match the
@@ -66,13 +69,15 @@ class TlsFiles:
             raise _invalid(
                 f"TLS file {certificates or key}: the certificate and its key must be set together"
             )
-        self._authorities = authorities
-        self._certificates = certificates
-        self._key = key
         given = dict.fromkeys((authorities, certificates, key))
         self._paths = [path for path in given if path is not None]
-        # Always pass a password, so that OpenSSL never prompts for one.
-        self._password = password or ""
+        self._read = read or partial(
+            read_pem_files,
+            authorities=authorities,
+            certificates=certificates,
+            key=key,
+            password=password or "",
+        )
         self._interval_s = interval_s
         self._next_look_s = time.monotonic() + interval_s
         self._refused = False
@@ -118,17 +123,23 @@ class TlsFiles:
     def _fingerprint(self) -> _Fingerprint:
         return tuple(_state(path) for path in self._paths)
 
-    def _read(self) -> TlsMaterial:
-        material = TlsMaterial(
-            authorities=_bytes(self._authorities),
-            certificates=_bytes(self._certificates),
-            key=_bytes(self._key),
-        )
-        if self._authorities is not None:
-            _check_authorities(self._authorities)
-        if self._certificates is not None and self._key is not None:
-            _check_pair(self._certificates, self._key, self._password)
-        return material
+
+def read_pem_files(
+    *, authorities: Path | None, certificates: Path | None, key: Path | None, password: str
+) -> TlsMaterial:
+    """The files' contents. The password may be empty, but without one OpenSSL would prompt for it.
+
+    Raises:
+        InvalidConfigurationError: a file is unreadable, or the key does not match the certificate.
+    """
+    material = TlsMaterial(
+        authorities=_bytes(authorities), certificates=_bytes(certificates), key=_bytes(key)
+    )
+    if authorities is not None:
+        _check_authorities(authorities)
+    if certificates is not None and key is not None:
+        _check_pair(certificates, key, password)
+    return material
 
 
 def server_files(settings: TlsServerSettings) -> TlsFiles:

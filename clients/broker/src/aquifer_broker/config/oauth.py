@@ -1,0 +1,121 @@
+"""Validates a listener's settings for SASL/OAUTHBEARER."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Final
+from urllib.parse import unquote, urlsplit
+
+from aquifer_core.config.definitions import refusal
+from aquifer_core.errors import InvalidConfigurationError
+
+from aquifer_broker.config.jaas import TRUST_OPTIONS
+from aquifer_broker.config.oauth_keys import (
+    HANDLER_KEY,
+    HANDLERS,
+    JWKS_URL,
+    LOGIN_KEYS,
+    OAUTH_DEFINITIONS,
+)
+from aquifer_broker.config.settings import fields_from
+
+_LOGIN_KEY: Final = re.compile(rf"(listener\.name\.[a-z0-9_.-]+?\.)?({LOGIN_KEYS})")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeySource:
+    """Where the provider's keys are read, and when. Listeners with equal ones share the keys.
+
+    Attributes:
+        trust: The `ssl.truststore.*` options of the JAAS line, by which Kafka verifies the provider.
+    """
+
+    url: Annotated[str, JWKS_URL]
+    refresh_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.refresh.ms"]
+    backoff_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"]
+    backoff_max_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"]
+    trust: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+
+    @property
+    def file(self) -> Path | None:
+        """The file of a `file:` URL."""
+        parts = urlsplit(self.url)
+        return Path(unquote(parts.path)) if parts.scheme == "file" else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OAuthSettings:
+    """What a listener expects of a token. An empty issuer or audience is not checked."""
+
+    keys: KeySource
+    issuer: Annotated[str | None, "sasl.oauthbearer.expected.issuer"]
+    audience: Annotated[tuple[str, ...], "sasl.oauthbearer.expected.audience"]
+    subject_claim: Annotated[str, "sasl.oauthbearer.sub.claim.name"]
+    scope_claim: Annotated[str, "sasl.oauthbearer.scope.claim.name"]
+    clock_skew_s: Annotated[int, "sasl.oauthbearer.clock.skew.seconds"]
+
+
+def parse_oauth(
+    prefix: str, properties: Mapping[str, str], jaas: Mapping[str, str]
+) -> OAuthSettings:
+    """The settings of the listener with that prefix; the key with the longest prefix applies.
+
+    Raises:
+        InvalidConfigurationError: Names the key and the remedy.
+    """
+
+    def given(name: str) -> str:
+        forms = (f"{prefix}oauthbearer.{name}", prefix + name)
+        return next((each for each in forms if each in properties), name)
+
+    values = {
+        each.name: each.parse(properties[key], key)
+        if (key := given(each.name)) in properties
+        else each.default
+        for each in OAUTH_DEFINITIONS
+    }
+    key = f"{prefix}oauthbearer.{HANDLER_KEY}"
+    if (handler := properties.get(key, "").strip()) not in ("", *HANDLERS):
+        raise refusal(key, handler, f"the broker runs no Java code; use {HANDLERS[0]}")
+    if not values[JWKS_URL]:
+        raise _missing(JWKS_URL, "set it to the `jwks_uri` of the identity provider")
+    if not _is_usable(values[JWKS_URL]):
+        raise refusal(
+            given(JWKS_URL),
+            values[JWKS_URL],
+            "expected https://HOST/PATH without a user name, or file:///PATH",
+        )
+    for claim in ("issuer", "audience"):
+        key = f"sasl.oauthbearer.expected.{claim}"
+        waiver = f"sasl.oauthbearer.allow.unverified.{claim}"
+        if not (values[key] or values[waiver]):
+            raise _missing(key, f"set it to the {claim} of the tokens, or set {waiver}=true")
+    trust = tuple((name, jaas[name]) for name in TRUST_OPTIONS if name in jaas)
+    return OAuthSettings(
+        keys=KeySource(trust=trust, **fields_from(KeySource, values)),
+        **fields_from(OAuthSettings, values),
+    )
+
+
+def is_login_key(key: str) -> bool:
+    """Whether Kafka uses the key only to get a token for the broker itself."""
+    return _LOGIN_KEY.fullmatch(key) is not None
+
+
+def _is_usable(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        if parts.scheme == "file":
+            return parts.netloc in ("", "localhost") and parts.path.startswith("/")
+        is_plain = url.isprintable() and " " not in url and "@" not in parts.netloc
+        has_address = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    return parts.scheme in ("http", "https") and has_address and is_plain
+
+
+def _missing(key: str, remedy: str) -> InvalidConfigurationError:
+    return InvalidConfigurationError(
+        f"{key} is missing: OAUTHBEARER needs it; {remedy}", metadata={"key": key, "value": ""}
+    )

@@ -1,0 +1,104 @@
+"""The keys of `server.properties` for SASL/OAUTHBEARER (KIP-768)."""
+
+from typing import Final
+
+from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
+
+OAUTHBEARER: Final = "OAUTHBEARER"
+JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
+
+_PACKAGE: Final = "org.apache.kafka.common.security.oauthbearer"
+_VALIDATORS: Final = (f"{_PACKAGE}.DefaultJwtValidator", f"{_PACKAGE}.BrokerJwtValidator")
+_B, _S, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.LONG
+
+OAUTH_DEFINITIONS: Final = (
+    define(
+        JWKS_URL,
+        _S,
+        None,
+        "URL of the identity provider's signing keys, a JSON Web Key Set: `https:`, `http:` or `file:`.",
+    ),
+    define(
+        "sasl.oauthbearer.jwks.endpoint.refresh.ms",
+        _L,
+        3_600_000,
+        "Interval between reads of the keys, and so the time for which a withdrawn key can stay valid. A file is read at least every 5 s.",
+        validator=at_least(100),
+    ),
+    define(
+        "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
+        _L,
+        100,
+        "Delay after a failed read of the keys; it doubles with each failure.",
+        validator=at_least(1),
+    ),
+    define(
+        "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
+        _L,
+        10_000,
+        "Maximum delay after a failed read of the keys.",
+        validator=at_least(1),
+    ),
+    define("sasl.oauthbearer.expected.issuer", _S, None, "The `iss` claim that a token must have."),
+    define(
+        "sasl.oauthbearer.expected.audience",
+        ConfigType.LIST,
+        (),
+        "A token's `aud` claim must have one of these.",
+    ),
+    define(
+        "sasl.oauthbearer.allow.unverified.issuer",
+        _B,
+        False,
+        "Whether the expected issuer may be unset, which admits any.",
+    ),
+    define(
+        "sasl.oauthbearer.allow.unverified.audience",
+        _B,
+        False,
+        "Whether the expected audience may be unset, which admits tokens that are meant for other applications.",
+    ),
+    define(
+        "sasl.oauthbearer.sub.claim.name",
+        _S,
+        "sub",
+        "The claim that holds the user's name.",
+        validator=not_empty,
+    ),
+    define(
+        "sasl.oauthbearer.scope.claim.name",
+        _S,
+        "scope",
+        "The claim that holds the scopes. As in Kafka, they must be neither blank nor repeated, and grant nothing.",
+        validator=not_empty,
+    ),
+    define(
+        "sasl.oauthbearer.clock.skew.seconds",
+        ConfigType.INT,
+        30,
+        "Allowed difference between the clocks of the provider and the broker.",
+        validator=at_least(0),
+    ),
+    define(
+        "sasl.oauthbearer.jwt.validator.class",
+        _S,
+        _VALIDATORS[0],
+        "Only Kafka's own validator for brokers is supported.",
+        validator=one_of(*_VALIDATORS),
+    ),
+)
+"""These also take the prefixes `listener.name.<listener>.` and `listener.name.<listener>.oauthbearer.`."""
+
+HANDLER_KEY: Final = "sasl.server.callback.handler.class"
+HANDLERS: Final = (
+    f"{_PACKAGE}.OAuthBearerValidatorCallbackHandler",
+    f"{_PACKAGE}.secured.OAuthBearerValidatorCallbackHandler",
+)
+"""The classes whose work the broker does. As in Kafka, the key needs the mechanism's prefix."""
+
+LOGIN_KEYS: Final = (
+    r"sasl\.login\.(callback\.handler\.class|(connect|read|refresh|retry)\.[a-z.]+)"
+    r"|sasl\.oauthbearer\.(token\.endpoint\.url|scope|header\.urlencode|jwt\.retriever\.class"
+    r"|(assertion|client\.credentials)\.[a-z.]+)"
+)
+"""A pattern of the keys with which a Kafka broker gets a token of its own, even if it never uses it."""

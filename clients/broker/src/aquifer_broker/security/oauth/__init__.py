@@ -1,0 +1,1 @@
+"""SASL/OAUTHBEARER. Imported on use, because its libraries would slow down every start."""

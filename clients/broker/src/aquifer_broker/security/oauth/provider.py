@@ -1,0 +1,144 @@
+"""Keeps an identity provider's signing keys current."""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+from urllib.parse import urlsplit
+
+import structlog
+from aquifer_core.bounds.connections import KEY_SET_READ
+from aquifer_core.config.definitions import refusal
+from aquifer_core.errors import InvalidRequestError, UnavailableError
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.telemetry import semconv
+from opentelemetry import metrics, trace
+
+from aquifer_broker.config.oauth import KeySource
+from aquifer_broker.config.oauth_keys import JWKS_URL
+from aquifer_broker.security.oauth.download import Download, read_file
+from aquifer_broker.security.oauth.key_set import KeySet
+
+logger = structlog.get_logger(__name__)
+
+_TRACER: Final = trace.get_tracer("aquifer_broker")
+_READS: Final = metrics.get_meter("aquifer_broker").create_counter(**semconv.JWKS_READS.arguments)
+
+_FILE_REFRESH_MS: Final = 5_000
+_NO_KEY: Final = "it has no RSA key of at least 2,048 bits, EC key or EdDSA key for signatures"
+
+
+class ProviderKeys:
+    """The last keys that could be read. They stay in use for as long as reads fail.
+
+    Attributes:
+        loop: Reads them. Nothing else does, so at most one read is in progress.
+        spacing_s: Unknown key ids cause at most one read in this time.
+        stale_s: `finding` reads the keys again if the last attempt is older.
+    """
+
+    def __init__(self, source: KeySource, *, spacing_s: float = 3.0, stale_s: float = 30.0) -> None:
+        """Reads a file at once, and raises `InvalidConfigurationError` if it is unusable."""
+        self.spacing_s, self.stale_s = spacing_s, stale_s
+        self._download = Download(source)
+        # A query may hold a secret.
+        self._name = urlsplit(source.url)._replace(query="", fragment="").geturl()
+        self._keys = KeySet()
+        self._failure: str | None = "the first read has not finished"
+        self._attempted_s = self._woken_s = -math.inf
+        self._attempt_ended = asyncio.Event()
+        refresh_ms = source.refresh_ms
+        if source.file:
+            refresh_ms = min(refresh_ms, _FILE_REFRESH_MS)
+            try:
+                self._use(read_file(source.file))
+            except (OSError, ValueError, InvalidRequestError) as error:
+                raise refusal(JWKS_URL, source.url, f"{error}; give a JSON Web Key Set") from None
+        self.loop: Final = SupervisedLoop(
+            f"signing keys of {self._name}",
+            self._read,
+            interval_s=refresh_ms / 1000,
+            backoff_min_s=min(source.backoff_ms, source.backoff_max_ms) / 1000,
+            backoff_max_s=source.backoff_max_ms / 1000,
+        )
+
+    async def including(self, key_id: str | None) -> KeySet:
+        """The keys. If they lack this one, it waits for a read that starts after the call.
+
+        Raises:
+            UnavailableError: That read failed, so the key may well exist.
+        """
+        if key_id not in self._keys.ids:
+            is_read = await self._read_again(lambda: key_id in self._keys.ids)
+            if key_id not in self._keys.ids and (self._failure or not is_read):
+                raise UnavailableError(f"a token's key is unknown, and {self._name} cannot be read")
+        return self._keys
+
+    async def finding(self, broker: str) -> Finding | None:
+        """The problem, if the keys cannot be read now. An error if the broker has none."""
+        if time.monotonic() - self._attempted_s >= self.stale_s:
+            await self._read_again(lambda: False)
+        if self._failure is None:
+            return None
+        effect = (
+            "Tokens with the keys that it has stay valid."
+            if self._keys.ids
+            else "Nobody can sign in to it with a token."
+        )
+        found = FindingCode.PROVIDER_UNREACHABLE.found(
+            broker,
+            f"{broker} cannot read the identity provider's keys at {self._name}: {self._failure}. {effect}",
+            f"Check the provider, the way to it, and {JWKS_URL}.",
+        )
+        return found if self._keys.ids else replace(found, severity=Severity.ERROR)
+
+    async def _read_again(self, is_needless: Callable[[], bool]) -> bool:
+        """All who wait at one time share a read. Returns False if it did not end in time."""
+        asked_s = time.monotonic()
+
+        def is_done() -> bool:
+            return self._attempted_s >= asked_s or is_needless()
+
+        await self._wait(is_done, self._woken_s + self.spacing_s - asked_s)
+        if not is_done() and self._woken_s < asked_s:
+            self._woken_s = time.monotonic()
+            self.loop.wake()
+        await self._wait(is_done, KEY_SET_READ.most + 1)
+        return is_done()
+
+    async def _wait(self, is_done: Callable[[], bool], timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(timeout_s, 0)):
+                while not is_done():
+                    await self._attempt_ended.wait()
+
+    async def _read(self) -> None:
+        started_s = time.monotonic()
+        with _TRACER.start_as_current_span(
+            semconv.JWKS_READ_SPAN.name,
+            kind=trace.SpanKind.CLIENT,
+            attributes={semconv.JWKS_URL.key: self._name},
+        ):
+            try:
+                self._use(await self._download.read())
+            except (OSError, ValueError, InvalidRequestError) as error:
+                self._failure = str(error).rstrip(".")
+            self._attempted_s = started_s
+            ended, self._attempt_ended = self._attempt_ended, asyncio.Event()
+            ended.set()
+            _READS.add(1, {semconv.OUTCOME.key: "failed" if self._failure else "ok"})
+            if self._failure:
+                raise UnavailableError(f"cannot read the keys at {self._name}: {self._failure}")
+
+    def _use(self, document: bytes) -> None:
+        """A set without a usable key also replaces the old one: the provider has withdrawn those."""
+        before, self._keys, self._failure = self._keys.ids, KeySet(document), None
+        if self._keys.ids != before:
+            key_ids = sorted(filter(None, self._keys.ids))
+            logger.info("signing_keys_read", url=self._name, key_ids=key_ids)
+        if not self._keys.ids:
+            raise ValueError(_NO_KEY)

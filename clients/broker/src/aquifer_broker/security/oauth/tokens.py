@@ -1,0 +1,117 @@
+"""Validates JSON Web Tokens as Kafka's `BrokerJwtValidator` does."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final
+
+import jwt
+
+from aquifer_broker.config.oauth import OAuthSettings
+from aquifer_broker.security.oauth.key_set import ALGORITHMS
+from aquifer_broker.security.oauth.provider import ProviderKeys
+
+_MAX_TIME_S: Final = 2**63 // 1000
+# The library's own texts may quote the token.
+_WRONG_CLAIMS: Final[Mapping[type, str]] = {
+    jwt.ExpiredSignatureError: "the token has expired",
+    jwt.ImmatureSignatureError: "the token is not valid yet",
+    jwt.InvalidIssuerError: "the token's issuer is not sasl.oauthbearer.expected.issuer",
+    jwt.InvalidAudienceError: "the token's audience is not in sasl.oauthbearer.expected.audience",
+}
+
+
+class TokenRefusedError(Exception):
+    """Its text is the reason, and has no part of the token."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Bearer:
+    """What a valid token proves. `expires_s` is in seconds since the epoch."""
+
+    user: str
+    expires_s: float
+
+
+class TokenValidator:
+    """Checks the tokens of one listener."""
+
+    def __init__(self, settings: OAuthSettings, keys: ProviderKeys) -> None:
+        self._settings = settings
+        self._keys = keys
+        self._decoder = jwt.PyJWT(
+            {
+                "require": ["exp", "iat"],
+                "verify_aud": bool(settings.audience),
+                # Kafka accepts a token from the future, and another claim may name the user.
+                "verify_iat": False,
+                "verify_sub": False,
+            }
+        )
+
+    async def validate(self, token: str) -> Bearer:
+        """Waits only for a token whose key is unknown.
+
+        Raises:
+            TokenRefusedError: The token is not valid.
+            UnavailableError: Its key is unknown, and the provider cannot be asked.
+        """
+        settings = self._settings
+        try:
+            key = await self._key(*_algorithm_and_key_id(token.partition(".")[0]))
+            claims = self._decoder.decode(
+                token,
+                key,
+                algorithms=[key.algorithm_name],
+                audience=settings.audience or None,
+                issuer=settings.issuer or None,
+                leeway=settings.clock_skew_s,
+            )
+        except jwt.InvalidSignatureError:
+            raise TokenRefusedError("the token's signature is wrong") from None
+        except jwt.MissingRequiredClaimError as error:
+            raise TokenRefusedError(f"the token lacks the claim {error.claim}") from None
+        except jwt.PyJWTError as error:
+            reason = _WRONG_CLAIMS.get(type(error), "the token is not a well-formed, signed JWT")
+            raise TokenRefusedError(reason) from None
+        _check_scopes(claims, settings.scope_claim)
+        return Bearer(user=_user(claims, settings.subject_claim), expires_s=_expiry_s(claims))
+
+    async def _key(self, algorithm: str, key_id: str | None) -> jwt.PyJWK:
+        keys = await self._keys.including(key_id)
+        if (key := keys.key(key_id, algorithm)) is None:
+            raise TokenRefusedError("the provider has no key with the token's id and algorithm")
+        return key
+
+
+@lru_cache(32)
+def _algorithm_and_key_id(encoded_header: str) -> tuple[str, str | None]:
+    """Cached, because all tokens of one key have the same header."""
+    header = jwt.get_unverified_header(f"{encoded_header}..")
+    if header.get("alg") not in ALGORITHMS:
+        raise TokenRefusedError(f"the token is not signed with one of {', '.join(ALGORITHMS)}")
+    return header["alg"], header.get("kid")
+
+
+def _user(claims: Mapping[str, Any], claim: str) -> str:
+    """Kafka would trim the name, which makes two of the provider's users one."""
+    name = claims.get(claim)
+    if not (isinstance(name, str) and name and name.isprintable() and name == name.strip()):
+        raise TokenRefusedError(f"the token's claim {claim} is missing or not a user name")
+    return name
+
+
+def _expiry_s(claims: Mapping[str, Any]) -> float:
+    times = [claims["exp"], claims["iat"], 0 if claims.get("nbf") is None else claims["nbf"]]
+    are_numbers = all(type(each) in (int, float) and 0 <= each < _MAX_TIME_S for each in times)
+    if not are_numbers or times[0] < max(times):
+        raise TokenRefusedError("the token's claims exp, iat and nbf are not consistent times")
+    return float(times[0])
+
+
+def _check_scopes(claims: Mapping[str, Any], claim: str) -> None:
+    given = claims.get(claim)
+    scopes = [given] if isinstance(given, str) else given if isinstance(given, list) else []
+    distinct = {each.strip() for each in scopes if isinstance(each, str)} - {""}
+    if len(distinct) < len(scopes):
+        raise TokenRefusedError(f"the token's claim {claim} has a blank or repeated scope")
