@@ -73,6 +73,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.service_name }} rejected its new TLS files and is using the previous ones"
+      - alert: AquiferProviderUnreachable
+        expr: >-
+          sum by (service_instance_id)
+          (increase(aquifer_oauth_key_reads_total{aquifer_outcome="failed"}[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service_instance_id }} cannot read the identity provider's keys, so tokens with a new key will not work"
       - alert: AquiferDatabaseConnectionsExhausted
         expr: sum by (service_instance_id) (increase(db_client_connection_timeouts_total[10m])) > 0
         labels: {severity: warning}

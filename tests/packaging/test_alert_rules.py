@@ -13,6 +13,7 @@ STORAGE = 'aquifer_probe_up_ratio{service_name="aquifer-storage"}'
 METADATA = 'aquifer_probe_up_ratio{service_name="aquifer-metadata"}'
 ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"}'
 TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
+KEY_READS = 'aquifer_oauth_key_reads_total{aquifer_outcome="failed"}'
 LAG = 'aquifer_consumer_group_lag{aquifer_group="g",aquifer_topic="t",service_instance_id="broker-%d"}'
 HEALTHY = {
     "aquifer_replication_under_min_isr_partitions": "0x40",
@@ -76,6 +77,8 @@ CASES = [
     ("AquiferInternalErrors", {ERRORS: "0+1x40"}),
     ("AquiferInternalErrors", {ERRORS: "_x37 1x3"}),
     ("AquiferCertificatesRefused", {TLS: "0+1x40"}),
+    ("AquiferProviderUnreachable", {KEY_READS: "0+6x40"}),
+    (None, {KEY_READS: "0x33 1x7"}),
     ("AquiferDatabaseConnectionsExhausted", {"db_client_connection_timeouts_total": "0+1x40"}),
     ("AquiferColdReadsHeldUp", {"aquifer_broker_remote_reads_limit": "1x40"}),
     ("AquiferConsumerGroupLagging", {LAG % 1: "0+100x40"}),

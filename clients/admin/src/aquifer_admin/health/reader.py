@@ -44,6 +44,7 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
     withdrawal_findings,
 )
+from aquifer_admin.health.sign_in import sign_in_findings
 from aquifer_admin.health.tiering import (
     TieringTotals,
     read_wal_findings,
@@ -201,7 +202,9 @@ async def _observe(
             read_moves(session, snapshot),
             read_wal_findings(session),
         )
-        producers = await producer_findings(session, brokers)
+        producers, sign_in = await asyncio.gather(
+            producer_findings(session, brokers), sign_in_findings(session, brokers)
+        )
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
     health.unhealthy = unhealthy_partitions(snapshot)
     if not brokers and has_broker_nodes(snapshot):
@@ -216,6 +219,7 @@ async def _observe(
         move_findings(health.moves),
         wal,
         producers,
+        sign_in,
     )
     return managed
 

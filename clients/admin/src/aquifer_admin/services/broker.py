@@ -21,6 +21,9 @@ class Broker(Peer):
         self.list_producers_behind = Unary(
             self, broker_log.ListProducersBehind, broker_log_pb2.ListProducersBehindRequest
         )
+        self.list_sign_in_findings = Unary(
+            self, broker_log.ListSignInFindings, broker_log_pb2.ListSignInFindingsRequest
+        )
         self.find_wal_offsets = Unary(
             self, broker_log.FindWalOffsets, broker_log_pb2.FindWalOffsetsRequest
         )

@@ -68,6 +68,8 @@ async def start_components(
         remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
         remote_log = remote.tiering.remote_log
+        name = f"broker {base.config.node_id}"
+        remote.tiering.broker_logs.sign_in_findings = lambda: security.findings(name)
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,

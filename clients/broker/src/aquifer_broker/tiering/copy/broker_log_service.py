@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     StaleLeaderEpochError,
 )
+from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSegment
@@ -33,6 +34,10 @@ async def _no_reports(_: Sequence[TopicIdPartition]) -> list[WalReport]:
     return []
 
 
+async def _no_findings() -> list[Finding]:
+    return []
+
+
 class BrokerLogs:
     """The logs of this broker. Every method with a leader epoch refuses one that is not the current one."""
 
@@ -48,6 +53,7 @@ class BrokerLogs:
         self._storage = storage
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
+        self.sign_in_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
 
     def describe(self, query: LogQuery) -> LogDescription | None:
         """State of a log; None when it is not hosted here, or cannot be served now."""

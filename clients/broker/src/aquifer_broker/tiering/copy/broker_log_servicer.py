@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
-from aquifer_rpc.convert.health import gap_to_pb
+from aquifer_rpc.convert.health import finding_to_pb, gap_to_pb
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.log_usage import LogUsages
@@ -166,6 +166,13 @@ class BrokerLogServicer(BrokerLogServiceServicer):
                 for each in self._logs.producers_behind()
             ]
         )
+
+    async def ListSignInFindings(
+        self, request: pb.ListSignInFindingsRequest, context: Context
+    ) -> pb.ListSignInFindingsResponse:
+        del request, context
+        findings = await self._logs.sign_in_findings()
+        return pb.ListSignInFindingsResponse(findings=map(finding_to_pb, findings))
 
 
 def _step_to_pb(step: int | CopyResult, size_bytes: int) -> pb.CopySegmentResponse:

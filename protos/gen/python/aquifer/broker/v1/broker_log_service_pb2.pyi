@@ -910,6 +910,47 @@ class ProducerBehind(_message.Message):
 Global___ProducerBehind: _TypeAlias = ProducerBehind  # noqa: Y015
 
 @_typing.final
+class ListSignInFindingsRequest(_message.Message):
+    """Requests what keeps clients from signing in."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSignInFindingsRequest: _TypeAlias = ListSignInFindingsRequest  # noqa: Y015
+
+@_typing.final
+class ListSignInFindingsResponse(_message.Message):
+    """What keeps clients from signing in."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FINDINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
+        """One for each identity provider whose keys cannot be read."""
+
+    def __init__(
+        self,
+        *,
+        findings: _abc.Iterable[_health_pb2.Finding] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSignInFindingsResponse: _TypeAlias = ListSignInFindingsResponse  # noqa: Y015
+
+@_typing.final
 class ListLedOffsetsRequest(_message.Message):
     """Selects partitions."""
 

@@ -78,6 +78,11 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
                 _registered_method=True)
+        self.ListSignInFindings = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/ListSignInFindings',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.FromString,
+                _registered_method=True)
         self.ListLedOffsets = channel.unary_stream(
                 '/aquifer.broker.v1.BrokerLogService/ListLedOffsets',
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsRequest.SerializeToString,
@@ -175,6 +180,16 @@ class BrokerLogServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListSignInFindings(self, request, context):
+        """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
+        does, which takes up to 6 s.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListLedOffsets(self, request, context):
         """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
 
@@ -241,6 +256,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     servicer.ListProducersBehind,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.SerializeToString,
+            ),
+            'ListSignInFindings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSignInFindings,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.SerializeToString,
             ),
             'ListLedOffsets': grpc.unary_stream_rpc_method_handler(
                     servicer.ListLedOffsets,
@@ -456,6 +476,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/ListProducersBehind',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListProducersBehindResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSignInFindings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListSignInFindings',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.FromString,
             options,
             channel_credentials,
             insecure,

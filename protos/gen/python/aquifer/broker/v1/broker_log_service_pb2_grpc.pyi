@@ -82,6 +82,12 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListSignInFindings: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListSignInFindingsRequest, _broker_log_service_pb2.ListSignInFindingsResponse]
+    """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
+    does, which takes up to 6 s.
+
+    Errors: only the common ones.
+    """
     ListLedOffsets: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLedOffsetsRequest, _broker_log_service_pb2.ListLedOffsetsResponse]
     """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
 
@@ -151,6 +157,12 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     """
     ListProducersBehind: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListProducersBehindRequest, _broker_log_service_pb2.ListProducersBehindResponse]  # type: ignore[assignment]
     """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+
+    Errors: only the common ones.
+    """
+    ListSignInFindings: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListSignInFindingsRequest, _broker_log_service_pb2.ListSignInFindingsResponse]  # type: ignore[assignment]
+    """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
+    does, which takes up to 6 s.
 
     Errors: only the common ones.
     """
@@ -262,6 +274,18 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.ListProducersBehindResponse, _abc.Awaitable[_broker_log_service_pb2.ListProducersBehindResponse]]:
         """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListSignInFindings(
+        self,
+        request: _broker_log_service_pb2.ListSignInFindingsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.ListSignInFindingsResponse, _abc.Awaitable[_broker_log_service_pb2.ListSignInFindingsResponse]]:
+        """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
+        does, which takes up to 6 s.
 
         Errors: only the common ones.
         """
