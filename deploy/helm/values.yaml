@@ -61,6 +61,17 @@ security:
   existingSecret: ""
   # Additional gRPC callers, such as "dashboard viewer sha256:<digest of its token>".
   identities: []
+  # Kafka clients may also sign in with a token of this identity provider (SASL/OAUTHBEARER).
+  oauth:
+    # Its `jwks_uri`; empty for none. It needs issuer and audience.
+    jwksUrl: ""
+    issuer: ""
+    # A token must be meant for one of these.
+    audience: []
+    # The claim with the user's name; `sub` if empty. Whoever has admin, broker or manager there is a super user.
+    userClaim: ""
+    # A Secret with ca.crt, if no public CA has signed the provider's certificate.
+    caSecret: ""
 
 tls:
   # A Secret with ca.crt, tls.crt and tls.key; generated if empty.
@@ -94,6 +105,8 @@ externalClients:
   annotations: {}
   # A Secret with tls.crt and tls.key for *.<domain>. If empty, the certificate of `tls` must have that name.
   tlsSecret: ""
+  # PEM, or PKCS12 if that Secret has keystore.p12 and password instead.
+  tlsFormat: PEM
 
 # Makes this release a read replica of another one; see docs/use/read-replicas.md. It needs a database of its own,
 # broker.enabled and broker.stateless, and no object store.

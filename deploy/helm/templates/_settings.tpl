@@ -186,14 +186,32 @@ TLS_KEY: /etc/aquifer/tls/tls.key
 listeners: CLIENT://:9092,REPLICATION://:9091{{ if $external.domain }},EXTERNAL://:9094{{ end }}
 {{- if .Values.security.enabled }}
 listener.security.protocol.map: CLIENT:SASL_SSL,REPLICATION:SASL_SSL{{ if $external.domain }},EXTERNAL:SASL_SSL{{ end }}
-{{- if $external.tlsSecret }}
+{{- if eq (toString $external.tlsFormat) "PKCS12" }}
+listener.name.external.ssl.keystore.type: PKCS12
+listener.name.external.ssl.keystore.location: /etc/aquifer/external/keystore.p12
+listener.name.external.aquifer.ssl.keystore.password.file: /etc/aquifer/external/password
+listener.name.external.aquifer.ssl.key.location: ""
+{{- else if $external.tlsSecret }}
 listener.name.external.ssl.keystore.location: /etc/aquifer/external/tls.crt
 listener.name.external.aquifer.ssl.key.location: /etc/aquifer/external/tls.key
 {{- end }}
 ssl.keystore.location: /etc/aquifer/tls/tls.crt
 aquifer.ssl.key.location: /etc/aquifer/tls/tls.key
 ssl.truststore.location: /etc/aquifer/tls/ca.crt
-sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256,PLAIN
+{{- $oauth := .Values.security.oauth | default dict }}
+sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256,PLAIN{{ if $oauth.jwksUrl }},OAUTHBEARER{{ end }}
+{{- if $oauth.jwksUrl }}
+listener.name.replication.sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256,PLAIN
+sasl.oauthbearer.jwks.endpoint.url: {{ quote $oauth.jwksUrl }}
+sasl.oauthbearer.expected.issuer: {{ quote $oauth.issuer }}
+sasl.oauthbearer.expected.audience: {{ join "," $oauth.audience | quote }}
+sasl.oauthbearer.sub.claim.name: {{ $oauth.userClaim | default "sub" | quote }}
+{{- if $oauth.caSecret }}
+{{- range list "client" (and $external.domain "external") | compact }}
+listener.name.{{ . }}.oauthbearer.sasl.jaas.config: org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required ssl.truststore.location="/etc/aquifer/oauth/ca.crt";
+{{- end }}
+{{- end }}
+{{- end }}
 sasl.mechanism.inter.broker.protocol: SCRAM-SHA-512
 aquifer.sasl.inter.broker.user: broker
 aquifer.sasl.users.file: /etc/aquifer/credentials/users.properties

@@ -19,6 +19,18 @@
 {{- end }}
 {{- end }}
 
+{{- $oauth := .Values.security.oauth | default dict }}
+{{- if values $oauth | compact }}
+{{- if not (and $broker.enabled .Values.security.enabled) }}
+{{- fail "security.oauth needs broker.enabled=true and security.enabled=true" }}
+{{- end }}
+{{- range list "jwksUrl" "issuer" "audience" }}
+{{- if not (get $oauth .) }}
+{{- fail (printf "set security.oauth.%s; brokers need it to check tokens" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- if or $broker.stateless $stateless.enabled }}
 {{- if not (or (.Values.readReplica).of (include "aquifer.deployed" (list . "coordinator"))) }}
 {{- fail "stateless brokers need broker.enabled=true and coordinator.enabled=true" }}

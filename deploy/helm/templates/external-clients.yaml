@@ -1,6 +1,9 @@
 {{- /* Services for Kafka clients outside the cluster: one for each broker, and one to bootstrap from. */}}
 {{- $external := .Values.externalClients | default dict }}
 {{- $type := $external.type | default "LoadBalancer" }}
+{{- if and (eq (toString $external.tlsFormat) "PKCS12") (not $external.tlsSecret) }}
+{{- fail "externalClients.tlsFormat=PKCS12 needs externalClients.tlsSecret" }}
+{{- end }}
 {{- if not $external.domain }}
 {{- if or $external.tlsSecret $external.sourceRanges $external.annotations }}
 {{- fail "the values of externalClients need externalClients.domain" }}

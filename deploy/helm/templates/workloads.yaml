@@ -10,6 +10,7 @@
 {{- $stateless := include "aquifer.isStateless" $component }}
 {{- $replicas := include "aquifer.replicas" $component | fromJson }}
 {{- $external := ternary ($.Values.externalClients | default dict) dict $broker }}
+{{- $providerSecret := and $broker ($.Values.security.oauth).caSecret }}
 {{- $dnsWaitSeconds := eq $name "named" | ternary (int $.Values.broker.minReadySeconds) 0 }}
 {{- $readsNode := and $broker (include "aquifer.readsNodes" $) }}
 {{- $sourceSecret := and $broker ($.Values.readReplica).existingSecret }}
@@ -163,6 +164,9 @@ spec:
             {{- if $sourceSecret }}
             - {name: source, mountPath: /etc/aquifer/source, readOnly: true}
             {{- end }}
+            {{- if $providerSecret }}
+            - {name: oauth, mountPath: /etc/aquifer/oauth, readOnly: true}
+            {{- end }}
             {{- if $gcsSecret }}
             - {name: gcs, mountPath: /etc/aquifer/gcs, readOnly: true}
             {{- end }}
@@ -185,6 +189,9 @@ spec:
         {{- end }}
         {{- with $sourceSecret }}
         - {name: source, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+        {{- with $providerSecret }}
+        - {name: oauth, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
         {{- end }}
         {{- with $gcsSecret }}
         - {name: gcs, secret: {secretName: {{ quote . }}, items: [{key: credentials.json, path: credentials.json}]}}
