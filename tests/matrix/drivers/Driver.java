@@ -25,6 +25,9 @@ public class Driver {
         Map<String, Object> config() {
             var config = new HashMap<String, Object>(Map.of("bootstrap.servers", bootstrap, "client.id", id));
             config.compute("metadata.recovery.strategy", (key, absent) -> System.getenv("RECOVERY_STRATEGY"));
+            System.getenv().getOrDefault("CLIENT_PROPERTIES", "").lines()
+                .map(line -> line.split("=", 2))
+                .forEach(pair -> config.put(pair[0], pair[1]));
             return config;
         }
 

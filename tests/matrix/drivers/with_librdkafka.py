@@ -1,5 +1,6 @@
 """Runs the producers and consumers of confluent-kafka."""
 
+import os
 import threading
 
 from confluent_kafka import Consumer, KafkaException, Producer
@@ -7,7 +8,8 @@ from lines import serve
 
 
 def config_of(client):
-    return {"bootstrap.servers": client.bootstrap, "client.id": client.id}
+    given = dict(line.split("=", 1) for line in os.getenv("CLIENT_PROPERTIES", "").splitlines())
+    return {"bootstrap.servers": client.bootstrap, "client.id": client.id} | given
 
 
 def produce(client):

@@ -2,10 +2,14 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"net/http"
+	"net/url"
 	"os"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
 )
 
 func newFranz(c client, options ...kgo.Opt) *kgo.Client {
@@ -13,9 +17,27 @@ func newFranz(c client, options ...kgo.Opt) *kgo.Client {
 		return time.Now().Format("15:04:05.000 ") + c.name + " "
 	})
 	options = append(options, kgo.SeedBrokers(c.bootstrap), kgo.ClientID(c.id), kgo.WithLogger(logger))
+	if os.Getenv("OAUTH_TOKEN_URL") != "" {
+		options = append(options, kgo.SASL(oauth.Oauth(newToken)))
+	}
 	made, err := kgo.NewClient(options...)
 	check(err)
 	return made
+}
+
+// newToken uses the client-credentials grant. The URL has the client's id and secret.
+func newToken(context.Context) (oauth.Auth, error) {
+	provider := http.Client{Timeout: 30 * time.Second}
+	response, err := provider.PostForm(os.Getenv("OAUTH_TOKEN_URL"), url.Values{"grant_type": {"client_credentials"}})
+	if err != nil {
+		return oauth.Auth{}, err
+	}
+	defer response.Body.Close()
+	var answer struct {
+		Token string `json:"access_token"`
+	}
+	err = json.NewDecoder(response.Body).Decode(&answer)
+	return oauth.Auth{Token: answer.Token}, err
 }
 
 func produceWithFranz(c client, records <-chan record) {
