@@ -3,12 +3,16 @@
 import difflib
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from aquifer_client.kafka_oauth.login import ENDPOINT, METHOD, OAuthLogin
 from aquifer_client.kafka_tls import stores
 from aquifer_client.kafka_tls.handshake import Handshake
 from aquifer_client.kafka_tls.properties import invalid, take_choice
 from aquifer_client.kafka_tls.stores import Identity, Trust
+
+if TYPE_CHECKING:
+    from aquifer_client.kafka_oauth.tokens import TokenSource
 
 JAVA_NAMES: Final = {
     "sasl.mechanisms": "sasl.mechanism",
@@ -34,9 +38,15 @@ _JAVA_TUNING: Final = re.compile(
     r"|sasl\.kerberos\.ticket\.renew\..+"
 )
 _JAVA_CODE: Final = re.compile(r"security\.providers|(ssl|sasl)\.(?!oauthbearer).+\.class")
+_OAUTH_HANDLER: Final = re.compile(
+    r"org\.apache\.kafka\.common\.security\.oauthbearer\.(secured\.)?OAuthBearerLoginCallbackHandler"
+)
+_OAUTH: Final = "OAUTHBEARER"
 _OTHER_MECHANISMS: Final = ("sasl.kerberos.", "sasl.oauthbearer.")
 _MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-_JAAS_OPTION: Final = re.compile(r"""(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;"']+))""")
+_JAAS_OPTION: Final = re.compile(
+    r"""([\w.]+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;"']+))"""
+)
 
 
 def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
@@ -53,7 +63,9 @@ def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
         context = arguments["ssl_context"] = Trust.take(unused).new_context()
         Identity.take(unused).load_into(context)
         Handshake.take(unused).apply_to(context)
-    if protocol.startswith("SASL"):
+    if protocol.startswith("SASL") and _uses_oauth(unused):
+        arguments |= {"sasl_mechanism": _OAUTH, "sasl_oauth_token_provider": _take_tokens(unused)}
+    elif protocol.startswith("SASL"):
         names = ("sasl_mechanism", "sasl_plain_username", "sasl_plain_password")
         arguments |= zip(names, _take_login(unused), strict=True)
     if unused:
@@ -61,20 +73,29 @@ def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
     return arguments
 
 
-def librdkafka_security(properties: Mapping[str, str]) -> dict[str, str]:
+def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
     """Properties for any librdkafka client. It is left to judge those that `security_arguments` does not support.
+
+    With OAuth, `oauth_cb` is the source of tokens, unless `sasl.oauthbearer.method` selects librdkafka's own.
 
     Raises:
         InvalidConfigurationError: a property is invalid. The message has no secret.
     """
     protocol, unused = _protocol_and_rest(properties)
-    found = {"security.protocol": protocol}
+    found: dict[str, Any] = {"security.protocol": protocol}
     if protocol.endswith("SSL"):
         for part in (Trust.take(unused), Identity.take(unused), Handshake.take(unused)):
             found |= part.librdkafka()
     if protocol.startswith("SASL") and unused.get("sasl.mechanism", "").upper() in _MECHANISMS:
         names = ("sasl.mechanism", "sasl.username", "sasl.password")
         found |= zip(names, _take_login(unused), strict=True)
+    elif (
+        protocol.startswith("SASL")
+        and _uses_oauth(unused)
+        and ENDPOINT in unused
+        and METHOD not in unused
+    ):
+        found |= {"sasl.mechanism": _OAUTH, "oauth_cb": _take_tokens(unused)}
     idle = unused_prefixes(protocol)
     return found | {key: value for key, value in unused.items() if not key.startswith(idle)}
 
@@ -95,10 +116,10 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
     unused = {}
     for key, value in properties.items():
         if _JAVA_CODE.fullmatch(key):
-            if value:
+            if value and not _OAUTH_HANDLER.fullmatch(value):
                 raise invalid(
                     key,
-                    "names Java code, which this client cannot run; use a PLAIN or SCRAM login or a key store without it",
+                    "names Java code, which this client cannot run; use a PLAIN, SCRAM or OAUTHBEARER login or a key store without it",
                 )
         elif not _JAVA_TUNING.fullmatch(key):
             check_spelling(key)
@@ -107,15 +128,31 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
     return take_choice(unused, "security.protocol", *protocols), unused
 
 
-def _take_login(unused: dict[str, str]) -> list[str]:
-    """The mechanism, user name and password."""
-    options = {
+def _take_jaas_options(unused: dict[str, str]) -> dict[str, str]:
+    return {
         name: bare or re.sub(r"\\(.)", r"\1", quoted)
         for name, _, quoted, bare in _JAAS_OPTION.findall(unused.pop("sasl.jaas.config", ""))
     }
+
+
+def _uses_oauth(unused: Mapping[str, str]) -> bool:
+    return unused.get("sasl.mechanism", "").strip().upper() == _OAUTH
+
+
+def _take_tokens(unused: dict[str, str]) -> "TokenSource":
+    # Imported on use: aiokafka would slow down every start.
+    from aquifer_client.kafka_oauth.tokens import token_source  # noqa: PLC0415
+
+    del unused["sasl.mechanism"]
+    return token_source(OAuthLogin.take(unused, _take_jaas_options(unused)))
+
+
+def _take_login(unused: dict[str, str]) -> list[str]:
+    """The mechanism, user name and password."""
+    options = _take_jaas_options(unused)
     if "sasl.mechanism" not in unused:
         raise invalid("sasl.mechanism", "is missing; set it to the listener's mechanism")
-    login = [take_choice(unused, "sasl.mechanism", *_MECHANISMS)]
+    login = [take_choice(unused, "sasl.mechanism", *_MECHANISMS, _OAUTH)]
     if options.get("tokenauth", "").lower() == "true":
         raise invalid("sasl.jaas.config", "has a delegation token; log in as a user instead")
     for name in ("username", "password"):

@@ -146,9 +146,14 @@ class Reader:
         self._next = {number: each.start for number, each in ranges.items() if each or follow}
         self._watched_at = time.monotonic()
         self._is_cut_off = False
+        properties = cluster.client_properties()
+        self._ignored: tuple[int, ...] = _IGNORED
+        if properties.get("sasl.mechanism", "").upper() == "OAUTHBEARER":
+            # librdkafka offers an expired token until it has the next. `_watch` notices a real refusal.
+            self._ignored += (KafkaError._AUTHENTICATION,)
         self._consumer = create_client(
             Consumer,
-            defaults=cluster.client_properties()
+            defaults=properties
             | {
                 "check.crcs": True,
                 "fetch.queue.backoff.ms": 10,
@@ -229,7 +234,7 @@ class Reader:
                 self._advance(batch, number, offset)
             elif problem.code() == KafkaError._AUTO_OFFSET_RESET:
                 await self._skip_deleted(batch, number)
-            elif problem.code() not in _IGNORED:
+            elif problem.code() not in self._ignored:
                 raise client_failure(f"{self._topic.name}-{number}", problem)
         return batch
 

@@ -94,7 +94,7 @@ class Security:
                 self._properties[stores.KEY_FILE] = str(tls.key_file)
         self.aiokafka: dict[str, Any] = security_arguments(self._properties)
 
-    def librdkafka(self) -> dict[str, str]:
+    def librdkafka(self) -> dict[str, Any]:
         """The same settings under librdkafka's names."""
         return librdkafka_security(self._properties)
 

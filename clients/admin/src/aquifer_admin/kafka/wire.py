@@ -19,7 +19,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from aiokafka import errors  # type: ignore[import-untyped]
-from aiokafka.conn import create_conn  # type: ignore[import-untyped]
+from aiokafka.conn import AIOKafkaConnection, OAuthAuthenticator  # type: ignore[import-untyped]
 from aiokafka.protocol import api  # type: ignore[import-untyped]
 from aquifer_core.errors import (
     ErrorReason,
@@ -27,6 +27,7 @@ from aquifer_core.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
+from aquifer_core.text.escaping import shortened
 from kio.index import load_request_schema, load_response_from_request
 from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.schema.index import api_key_map
@@ -39,14 +40,22 @@ from aquifer_admin.kafka.settings import CLIENT_ID, Address, Security, address_t
 # It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
 
+_CLOSED: Final = (ConnectionResetError, errors.KafkaConnectionError)
 _API_KEYS: Final = {name: key for key, name in api_key_map.items()}
 _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
+    "alter_client_quotas": (1,),
     "alter_share_group_offsets": (0,),
+    "alter_user_scram_credentials": (0,),
     "consumer_group_describe": (0,),
+    "create_acls": (3, 2),
+    "delete_acls": (3, 2),
+    "describe_acls": (3, 2),
+    "describe_client_quotas": (1,),
     "describe_configs": (4,),
     "describe_groups": (5,),
     "describe_log_dirs": (4,),
     "describe_share_group_offsets": (1, 0),
+    "describe_user_scram_credentials": (0,),
     "find_coordinator": (4,),
     "list_groups": (5, 4),
     "list_offsets": (9, 8, 7),
@@ -65,43 +74,68 @@ class Connections:
     def __init__(self, security: Security, timeout_s: float) -> None:
         self.security = security
         self._timeout_s = timeout_s
+        self._tokens = security.aiokafka.get("sasl_oauth_token_provider")
         self._open: dict[Address, Any] = {}
         self._opening: defaultdict[Address, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def ask(self, address: Address, request: str, **fields: Any) -> Any:
-        """Sends a request once. It has kio's name and fields, with mappings for nested entities.
+        """Sends a request. It has kio's name and fields, with mappings for nested entities.
 
         Raises:
-            UnavailableError: there was no response in time.
+            UnavailableError: there was no response in time, or the identity provider is unavailable.
             UnauthenticatedError: the login or the broker's certificate was refused.
             UnsupportedError: the broker is too old.
         """
+        message = _Request(address, request, fields)
+        # A broker closes an expired SASL session at its next request, without serving it.
+        may_be_stale = self._tokens or ("SASL" in self.security.protocol and self._is_open(address))
         with self._translated(address):
-            async with asyncio.timeout(self._timeout_s):
-                connection = await self._connection(address)
-                try:
-                    return await connection.send(_Request(address, request, fields))
-                except asyncio.CancelledError:
-                    # Later responses would wait behind this one.
-                    connection.close()
+            try:
+                return await self._send(address, message)
+            except (*_CLOSED, errors.SaslAuthenticationFailed) as error:
+                if not may_be_stale:
                     raise
+                if self._tokens and not isinstance(error, _CLOSED):
+                    self._tokens.discard()
+            return await self._send(address, message)
 
     async def close(self) -> None:
         """Closes all connections."""
         if closing := [each.close() for each in self._open.values()]:
             await asyncio.wait(closing, timeout=1.0)
 
-    async def _connection(self, address: Address) -> Any:
+    async def _send(self, address: Address, request: "_Request") -> Any:
+        # With a deadline of its own, so that the broker is not blamed for the provider.
+        token = await self._tokens.token(self._timeout_s) if self._tokens else None
+        async with asyncio.timeout(self._timeout_s):
+            connection = await self._connection(address, token)
+            try:
+                return await connection.send(request)
+            except (asyncio.CancelledError, *_CLOSED):
+                # Later responses would wait behind this one.
+                connection.close()
+                raise
+
+    def _is_open(self, address: Address) -> bool:
+        return address in self._open and bool(self._open[address].connected())
+
+    async def _connection(self, address: Address, token: str | None) -> Any:
+        """aiokafka cannot re-authenticate, so a new token takes a new connection."""
         async with self._opening[address]:
-            if address in self._open and not self._open[address].connected():
+            if address in self._open and not (
+                self._is_open(address) and self._open[address].token == token
+            ):
                 self._open.pop(address).close()
             if address not in self._open:
-                self._open[address] = await create_conn(
+                connection = _Connection(
                     *address,
                     client_id=CLIENT_ID,
                     request_timeout_ms=2000 * self._timeout_s,
                     **self.security.aiokafka,
                 )
+                connection.token = token
+                await connection.connect()
+                self._open[address] = connection
             return self._open[address]
 
     @contextmanager
@@ -127,7 +161,7 @@ class Connections:
             raise InvalidConfigurationError(
                 f"{where}: its listener does not use SASL; check security.protocol"
             ) from error
-        except (ssl.SSLError, ConnectionResetError, errors.KafkaConnectionError) as error:
+        except (ssl.SSLError, *_CLOSED) as error:
             raise closed from error
         except TimeoutError as error:
             raise UnreachableError(
@@ -141,6 +175,11 @@ class Connections:
         except errors.KafkaError as error:
             if getattr(error, "errno", None) != 58:  # SASL_AUTHENTICATION_FAILED
                 raise closed from error
+            if self._tokens:
+                raise UnauthenticatedError(
+                    f"{where}: it refused the OAuth token ({shortened(str(error.args[0]))}); compare the"
+                    " token's issuer, audience and scope with the broker's settings, and see its log"
+                ) from error
             raise UnauthenticatedError(
                 f"{where}: it refused the login; check the user and password in --command-config"
             ) from error
@@ -154,6 +193,20 @@ def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
     except (SerialError, ValueError):
         return []
     return [(each.topic, n) for each in parsed.assigned_partitions for n in each.partitions]
+
+
+class _Connection(AIOKafkaConnection):  # type: ignore[misc]
+    token: str | None = None
+
+    def authenticator_oauth(self) -> "_OAuthExchange":
+        return _OAuthExchange(sasl_oauth_token_provider=self._sasl_oauth_token_provider)
+
+
+class _OAuthExchange(OAuthAuthenticator):  # type: ignore[misc]
+    """aiokafka takes a refusal for success. The broker sends its error once that is acknowledged (RFC 7628)."""
+
+    async def step(self, payload: bytes | None) -> Any:
+        return (b"\x01", True) if payload else await super().step(payload)
 
 
 class _Request:

@@ -183,6 +183,8 @@ class MetadataTopic:
         return found
 
     def _failures(self) -> AbstractContextManager[None]:
+        if tokens := self._config.get("oauth_cb"):
+            tokens(timeout_s=self.timeout_s)  # librdkafka would hide why there is no token
         return told(str(self._config["bootstrap.servers"]))
 
     def _described(self, admin: AdminClient, names: list[str]) -> list[tuple[str, str, int]]:

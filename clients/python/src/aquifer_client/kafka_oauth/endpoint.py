@@ -1,0 +1,177 @@
+"""Gets one access token from an identity provider or a file. No error or span has the secret or the token."""
+
+import base64
+import json
+import math
+import re
+import ssl
+import time
+import urllib.error
+import urllib.request
+from contextlib import suppress
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, quote_plus, unquote, urlsplit
+
+from aquifer_core.errors import ErrorReason, UnauthenticatedError, UnavailableError
+from aquifer_core.text.escaping import shortened
+from aquifer_core.text.redaction import HIDDEN
+from opentelemetry import trace
+
+from aquifer_client.kafka_oauth.login import ENDPOINT, OAuthLogin
+from aquifer_client.kafka_tls.properties import invalid
+
+_TRACER: Final = trace.get_tracer("aquifer_client")
+_MOST_BYTES: Final = 1 << 20
+_UNKNOWN_LIFETIME_S: Final = 60.0
+_LONGEST_LIFETIME_S: Final = 86_400.0
+_BEARER: Final = re.compile(r"[\w.~+/-]+=*", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Token:
+    """An access token. The times are seconds since the epoch, on this machine's clock."""
+
+    value: str = field(repr=False)
+    received_at: float
+    expires_at: float
+
+
+def fetch_token(login: OAuthLogin, timeout_s: float) -> Token:
+    """Blocks; the timeout applies to each step of the exchange.
+
+    Raises:
+        UnavailableError: the provider is unreachable or overloaded.
+        UnauthenticatedError: it refuses the client, or its certificate is not trusted.
+        InvalidConfigurationError: the URL gives no token.
+    """
+    now, parts = time.time(), urlsplit(login.url)
+    value: object
+    if parts.scheme == "file":
+        value, stated_s = _read(Path(unquote(parts.path))), None
+    else:
+        with _TRACER.start_as_current_span("oauth token", kind=trace.SpanKind.CLIENT):
+            answer = _ask(login, timeout_s)
+        value, stated_s = answer.get("access_token"), _number(answer.get("expires_in"))
+    if not isinstance(value, str) or not _BEARER.fullmatch(value):
+        raise invalid(
+            ENDPOINT,
+            "gives no access token; set it to the provider's token endpoint, or a file with only the token",
+        )
+    claimed = _number(_claims(value).get("exp"))
+    # The stated lifetime holds even if this machine's clock is ahead of the provider's.
+    lifetimes = [each for each in (stated_s, claimed and claimed - now) if each and each > 0]
+    if claimed and not lifetimes:
+        raise UnauthenticatedError(
+            f"the token from {ENDPOINT} has expired; renew it, or correct the clock"
+        )
+    lifetime_s = min(*lifetimes or [_UNKNOWN_LIFETIME_S], _LONGEST_LIFETIME_S)
+    return Token(value=value, received_at=now, expires_at=now + lifetime_s)
+
+
+def unavailable(login: OAuthLogin, cause: str) -> UnavailableError:
+    """The error for a provider that gives no answer."""
+    return UnavailableError(
+        f"{_provider(login)}: {cause}; check that it is running, and {ENDPOINT}",
+        reason=ErrorReason.PEER_UNAVAILABLE,
+    )
+
+
+def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
+    try:
+        with _opener(login).open(_request(login), timeout=timeout_s) as response:
+            status, answer = response.status, _object(response.read(_MOST_BYTES))
+    except (OSError, HTTPException, UnicodeError) as error:
+        cause = error.reason if isinstance(error, urllib.error.URLError) else error
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            raise UnauthenticatedError(
+                f"{_provider(login)}: its certificate is not trusted ({cause.verify_message}); add its"
+                ' CA to the system\'s, or ssl.truststore.location="FILE" to the options of sasl.jaas.config'
+            ) from None
+        if isinstance(cause, TimeoutError):
+            raise unavailable(login, f"no response in {timeout_s:g} s") from None
+        text = getattr(cause, "strerror", None) or type(cause).__name__
+        raise unavailable(login, f"unreachable ({text})") from None
+    if status == 200:
+        return answer
+    if status in (408, 429) or status >= 500:
+        raise unavailable(login, f"it answered with HTTP {status}")
+    if status in (400, 401, 403):
+        said = [str(answer[each]) for each in ("error", "error_description") if each in answer]
+        text = ": ".join(said) or f"HTTP {status}"
+        for secret in (_basic(login), quote_plus(login.client_secret), login.client_secret):
+            text = text.replace(secret, HIDDEN)
+        hint = (
+            ""
+            if login.encodes or quote_plus(login.client_secret) == login.client_secret
+            else ", or set sasl.oauthbearer.header.urlencode=true"
+        )
+        raise UnauthenticatedError(
+            f"{_provider(login)}: it refused the client ({shortened(text)}); check the client id, secret and scope{hint}"
+        )
+    raise invalid(ENDPOINT, f"answers with HTTP {status}; set it to the provider's token endpoint")
+
+
+def _opener(login: OAuthLogin) -> urllib.request.OpenerDirector:
+    """It follows no redirect, which would take the secret elsewhere."""
+    opener = urllib.request.OpenerDirector()
+    opener.add_handler(urllib.request.ProxyHandler())
+    opener.add_handler(urllib.request.HTTPHandler())
+    opener.add_handler(urllib.request.UnknownHandler())
+    if urlsplit(login.url).scheme == "https":
+        context = login.trust.new_context()
+        login.identity.load_into(context)
+        opener.add_handler(urllib.request.HTTPSHandler(context=context))
+    return opener
+
+
+def _request(login: OAuthLogin) -> urllib.request.Request:
+    body = "grant_type=client_credentials"
+    if login.scope:
+        # Unless told to encode, Java sends the scope as it is, so a file may have it encoded.
+        body += f"&scope={quote(login.scope, safe='' if login.encodes else '%+')}"
+    headers = {"Accept": "application/json", "Authorization": f"Basic {_basic(login)}"}
+    return urllib.request.Request(login.url, body.encode(), headers)
+
+
+def _basic(login: OAuthLogin) -> str:
+    parts = (login.client_id, login.client_secret)
+    return base64.b64encode(
+        ":".join(map(quote_plus, parts) if login.encodes else parts).encode()
+    ).decode()
+
+
+def _read(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            return file.read(_MOST_BYTES).decode("utf-8-sig", "replace").strip()
+    except (OSError, ValueError) as error:
+        cause = getattr(error, "strerror", error)
+        raise invalid(ENDPOINT, f"cannot be read ({cause}); set it to a readable file") from None
+
+
+def _provider(login: OAuthLogin) -> str:
+    return f"identity provider at {urlsplit(login.url).netloc}"
+
+
+def _claims(token: str) -> dict[str, Any]:
+    """Unverified; none if the token is no JWT."""
+    with suppress(ValueError, IndexError):
+        return _object(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+    return {}
+
+
+def _object(data: bytes) -> dict[str, Any]:
+    with suppress(ValueError, RecursionError):
+        if isinstance(found := json.loads(data), dict):
+            return found
+    return {}
+
+
+def _number(value: Any) -> float | None:
+    with suppress(TypeError, ValueError, OverflowError):
+        if math.isfinite(number := float(value)):
+            return number
+    return None

@@ -1,0 +1,122 @@
+"""Reads the OAuth login from client properties, under Java's or librdkafka's names."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, Self
+from urllib.parse import urlsplit
+
+from aquifer_client.kafka_tls.properties import invalid, take_choice
+from aquifer_client.kafka_tls.stores import Identity, Trust
+
+_PREFIX: Final = "sasl.oauthbearer."
+ENDPOINT: Final = f"{_PREFIX}token.endpoint.url"
+METHOD: Final = f"{_PREFIX}method"
+"""Only librdkafka has this property."""
+
+_KAFKA: Final = r"org\.apache\.kafka\.common\.security\.oauthbearer\."
+_BUILT_IN: Final = {
+    f"{_PREFIX}jwt.retriever.class": rf"{_KAFKA}(Default|ClientCredentials|File)JwtRetriever",
+    f"{_PREFIX}jwt.validator.class": rf"{_KAFKA}(Default|Client)JwtValidator",
+}
+_OF_BROKERS: Final = re.compile(
+    r"sasl\.oauthbearer\.((jwks|expected|allow\.unverified|clock\.skew)\..+|(sub|scope)\.claim\.name)"
+    r"|sasl\.kerberos\..+"
+)
+_EXTENSION: Final = "extension_"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OAuthLogin:
+    """Where tokens come from. A `file:` URL needs no client.
+
+    Attributes:
+        encodes: the client id and secret are URL-encoded in the header, as RFC 6749 asks and Java does not by default.
+        trust: for the provider's certificate.
+    """
+
+    url: str = field(repr=False)
+    client_id: str = ""
+    client_secret: str = field(default="", repr=False)
+    scope: str = ""
+    encodes: bool = False
+    extensions: tuple[tuple[str, str], ...] = ()
+    trust: Trust = field(default_factory=Trust)
+    identity: Identity = field(default_factory=Identity)
+
+    @classmethod
+    def take(cls, unused: dict[str, str], jaas: Mapping[str, str]) -> Self:
+        """Removes its properties from `unused`. As in Java, they override the JAAS options.
+
+        Raises:
+            InvalidConfigurationError: one is missing or invalid. The message has no secret.
+        """
+        _take_java_only(unused)
+        take_choice(unused, METHOD, "OIDC")
+        url = _checked_url(unused.pop(ENDPOINT, ""))
+        client = {}
+        for name, option in (("id", "clientId"), ("secret", "clientSecret")):
+            key = f"{_PREFIX}client.credentials.client.{name}"
+            fallback = unused.pop(f"{_PREFIX}client.{name}", "") or jaas.get(option, "")
+            client[name] = (unused.pop(key, "") or fallback).strip()
+            if not client[name] and urlsplit(url).scheme != "file":
+                raise invalid(key, f"is missing; set it, or {option} in sasl.jaas.config")
+        tls = {key: value for key, value in jaas.items() if key.startswith("ssl.")}
+        login = cls(
+            url=url,
+            client_id=client["id"],
+            client_secret=client["secret"],
+            scope=(unused.pop(f"{_PREFIX}scope", "") or jaas.get("scope", "")).strip(),
+            encodes=take_choice(unused, f"{_PREFIX}header.urlencode", "FALSE", "TRUE") == "TRUE",
+            extensions=_take_extensions(unused, jaas),
+            trust=Trust.take(tls),
+            identity=Identity.take(tls),
+        )
+        if idle := tls.keys() - {"ssl.protocol"}:
+            raise invalid("sasl.jaas.config", f"has the unsupported option {min(idle)}; remove it")
+        return login
+
+
+def _take_java_only(unused: dict[str, str]) -> None:
+    for key in list(unused):
+        if key in _BUILT_IN and not re.fullmatch(f"({_BUILT_IN[key]})?", unused[key]):
+            raise invalid(key, "names Java code, which this client cannot run; use a client secret")
+        if key.startswith(f"{_PREFIX}assertion."):
+            raise invalid(key, "is not supported; use a client secret, or a file: URL with a token")
+        if key in _BUILT_IN or _OF_BROKERS.fullmatch(key):
+            del unused[key]
+
+
+def _checked_url(url: str) -> str:
+    if not url:
+        raise invalid(ENDPOINT, "is missing; set it to the identity provider's token endpoint")
+    try:
+        parts = urlsplit(url)
+        is_web = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+        is_file = parts.scheme == "file" and parts.netloc in ("", "localhost")
+        if is_file or (is_web and "@" not in parts.netloc and re.fullmatch("[!-~]+", url)):
+            return url
+    except ValueError:
+        pass
+    raise invalid(ENDPOINT, "must be an https:, http: or file: URL without a user or password")
+
+
+def _take_extensions(
+    unused: dict[str, str], jaas: Mapping[str, str]
+) -> tuple[tuple[str, str], ...]:
+    """RFC 7628 limits their names and values."""
+    key = f"{_PREFIX}extensions"
+    found = {
+        name.removeprefix(_EXTENSION): value
+        for name, value in jaas.items()
+        if name.startswith(_EXTENSION)
+    }
+    listed = unused.pop(key, "")
+    found |= dict(each.strip().partition("=")[::2] for each in listed.split(",") if each.strip())
+    for name, value in found.items():
+        if name == "auth" or not re.fullmatch("[A-Za-z]+=[ -~]+", f"{name}={value}"):
+            raise invalid(
+                key if listed else "sasl.jaas.config",
+                "has an invalid SASL extension; use letters for its name, and ASCII for its value",
+            )
+    return tuple(found.items())
