@@ -3,17 +3,15 @@
 import itertools
 import random
 import ssl
-from dataclasses import replace
 
 import pytest
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_core.cluster_metadata.access import Operation
-from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from aquifer_standalone.ports import hold_ports
+from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.supervisor import Supervisor
 from cryptography import x509
 from fixtures.apache_kafka.differential import SEED, Probe, new_topic
+from fixtures.apache_kafka.secured import SecuredKafka
 from fixtures.api_requests import ANY_ACL, SECOND
 from fixtures.clients.kafka_security import (
     User,
@@ -23,44 +21,12 @@ from fixtures.clients.kafka_security import (
     upsertion,
     wrong_decisions,
 )
+from fixtures.clients.random_acls import NAMES, random_acl
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.tls_authority import Authority
 
-NAMES = ["a", "ab", "abc", "b"]
-PATTERNS = [*NAMES, "a*", "ab*", "*"]
-HOSTS = ["*", "*", "*", "127.0.0.1", "127.0.0.2"]
 SUBJECT = r"1.2.840.113549.1.9.1=a@example.org,CN=Zoë \+ x=\#1\, Jr.,OU=a+UID=b,O=\ c\ ,DC=org,C=DE"
-
-
-class SecuredKafka(KafkaCluster):
-    """Adds a SASL and an SSL listener."""
-
-    def __init__(self, settings, root):
-        super().__init__(settings, root)
-        self.sasl, self.ssl = hold_ports(2)
-
-    def properties(self, broker_id):
-        values = super().properties(broker_id)
-        listeners = f"{values['listeners']},SASL://127.0.0.1:{self.sasl.number},SSL://127.0.0.1:{self.ssl.number}"
-        return values | {"listeners": listeners, "advertised.listeners": listeners}
-
-    def specs(self, depends_on=()):
-        return [
-            replace(each, ports=(*each.ports, self.sasl, self.ssl))
-            for each in super().specs(depends_on)
-        ]
-
-
-def random_acl(rng):
-    resource = rng.choice(
-        ["topic", "topic", "topic", "group", "group", "transactional_id", "cluster"]
-    )
-    operation = rng.choice([Operation.ALL, Operation.WRITE, *list(Operation)[:11]]).name
-    text = f"{operation} {resource} {'' if resource == 'cluster' else rng.choice(PATTERNS)}"
-    return acl(
-        rng.choice(["alice", "bob", "*"]), text, allow=rng.random() < 0.75, host=rng.choice(HOSTS)
-    )
 
 
 async def decisions(user):

@@ -163,5 +163,8 @@ async def test_a_restored_database_grants_nothing_until_it_is_confirmed(
         with pytest.raises(ConnectionError):
             await user("carol", SCRAM).visible()
         assert await user().acls() == {acl("alice", "read topic t")}
+        login = " ".join(f"--property={key}={value}" for key, value in client_properties().items())
+        asked = f"aquifer acls explain --principal alice --operation read --topic t --json {login}"
+        assert (await cluster.run(asked)).document["reason"] == "suspended"
         assert not (await cluster.json(confirm))["suspended"]
         assert await eventually(user("alice").visible) == {"t", "open"}

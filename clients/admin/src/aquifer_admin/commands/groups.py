@@ -30,17 +30,13 @@ from aquifer_admin.kafka.resets import (
     partitions_to_reset,
     plan_reset,
 )
-from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
+from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import command
-from aquifer_admin.terminal.kafka_options import (
-    BootstrapOption,
-    ConfigOption,
-    PropertyOption,
-    at_most_one,
-)
+from aquifer_admin.terminal.kafka_options import at_most_one
+from aquifer_admin.terminal.kafka_settings import admin_settings
 from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 
@@ -84,19 +80,16 @@ _RESET: Final = (*_PLACE, Column(key="new_offset", header="NEW OFFSET", justify=
 GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The group id.")]
 
 
-@command(app, "list")
+@command(app, "list", talks_kafka=True)
 async def list_groups(
     session: Session,
     *,
     topic: Annotated[
         str | None, typer.Option(help="Only groups that read this topic, and their lag in it.")
     ] = None,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
 ) -> Report:
     """List classic, consumer and share groups with their lag. Exits with 1 if a lag cannot be read."""
-    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+    async with connect(session, admin_settings(session)) as cluster:
         if topic is not None:
             await cluster.topic(topic)
         with progress_by_count() as bars:
@@ -111,17 +104,13 @@ async def list_groups(
     return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
 
 
-@command(app, "describe")
+@command(app, "describe", talks_kafka=True)
 async def describe_group(
     session: Session,
     group_id: GroupArgument,
-    *,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
 ) -> Report:
     """Show a group's members, offsets and lag. Exits with 1 if a lag cannot be read."""
-    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+    async with connect(session, admin_settings(session)) as cluster:
         group = whole(await read_groups(cluster, [group_id]))[group_id]
         lags = (await measure_lag(cluster, [group]))[group_id]
     holders: dict[PartitionKey, list[Member]] = {}
@@ -142,7 +131,7 @@ async def describe_group(
     return _report(document, stacked(*parts), _messages(each.error for each in lags))
 
 
-@command(app, "reset")
+@command(app, "reset", talks_kafka=True)
 async def reset_group(
     session: Session,
     group_id: GroupArgument,
@@ -178,9 +167,6 @@ async def reset_group(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
     ] = False,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
 ) -> Report:
     """Move the offsets of a group that has no members. Nothing changes without --apply."""
     at_most_one({"--apply": write, "--dry-run": dry_run})
@@ -196,7 +182,7 @@ async def reset_group(
     end = EARLIEST if to_earliest else LATEST if to_latest else None
     timestamp_ms = end if to_time is None else max(0, moment_ms(to_time))
     target = Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
-    async with connect(session, _settings(bootstrap, command_config, kafka_property)) as cluster:
+    async with connect(session, admin_settings(session)) as cluster:
         group = await group_to_reset(cluster, group_id, create)
         keys = await partitions_to_reset(cluster, group, topic, partition)
         plan = await plan_reset(cluster, group, keys, target)
@@ -205,7 +191,7 @@ async def reset_group(
     return _reset_report(group, plan, written=write)
 
 
-@command(app, "copy")
+@command(app, "copy", talks_kafka=True)
 async def copy_group(
     session: Session,
     group_id: GroupArgument,
@@ -229,15 +215,16 @@ async def copy_group(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
     ] = False,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
 ) -> Report:
     """Copy a stopped group's offsets from a read replica to its source. Nothing changes without --apply."""
     at_most_one({"--apply": write, "--dry-run": dry_run})
-    here = _settings(bootstrap, command_config, kafka_property)
-    login = (to_command_config, None) if to_command_config else (command_config, kafka_property)
-    async with connect(session, here) as replica, connect(session, _settings(to, *login)) as source:
+    here, given = admin_settings(session), session.options.kafka
+    there = (
+        ClientSettings.read(to, to_command_config, None)
+        if to_command_config
+        else ClientSettings.read(to, given.command_config, given.properties)
+    )
+    async with connect(session, here) as replica, connect(session, there) as source:
         plan = await plan_copy(replica, source, group_id, topics=topic, rewind=rewind)
         if write:
             await plan.apply(source)
@@ -247,18 +234,6 @@ async def copy_group(
         parts.append("A partition in which the group has no offset gets its log start.")
     document: Document = {"group": group_id, "applied": write, "partitions": rows}
     return Report(document=document, body=stacked(*parts))
-
-
-def _settings(
-    bootstrap: str | None, file: Path | None, properties: list[str] | None
-) -> ClientSettings:
-    """A file is shared with `produce` and `consume`, so only `--property` is held to what applies here."""
-    if tuning := ClientSettings.read(None, None, properties).tuning:
-        raise typer.BadParameter(
-            f"{min(tuning)} has no effect on groups; use only security.*, ssl.* and sasl.*",
-            param_hint="--property",
-        )
-    return ClientSettings.read(bootstrap, file, properties)
 
 
 def _reset_report(group: Group, plan: Sequence[Reset], *, written: bool) -> Report:

@@ -1,7 +1,5 @@
 """`aquifer topics`: list, describe, create, alter and delete topics."""
 
-import signal
-import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Annotated
@@ -12,7 +10,7 @@ from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_bytes
-from aquifer_core.text.escaping import escaped, shell_arguments
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.apache.lookup import find_apache_topic
 from aquifer_admin.apache.reader import read_apache
@@ -29,6 +27,7 @@ from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
+from aquifer_admin.terminal.prompts import YesOption, confirm
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
 from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import alter_topic, delete_topics
@@ -232,11 +231,11 @@ async def delete(
     session: Session,
     topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Names of topics.")],
     topic_id: TopicIdOption = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")] = False,
+    yes: YesOption = False,
 ) -> Report:
     """Delete topics with their remote data."""
     if not yes:
-        _confirm(f"Delete {', '.join(topics)} with all remote data?")
+        confirm(f"Delete {', '.join(topics)} with all remote data?")
     return _outcomes("Deleted", await delete_topics(session.metadata, topics, topic_id))
 
 
@@ -392,14 +391,3 @@ def _pair(option: str, text: str) -> tuple[str, str]:
     if not (found and key.strip()):
         raise typer.BadParameter(f"{option} {text!r} has no value; use {option} KEY=VALUE")
     return key.strip(), topic_config_value(key.strip(), value)
-
-
-def _confirm(question: str) -> None:
-    if not sys.stdin.isatty():
-        raise typer.BadParameter("cannot prompt for confirmation; pass --yes")
-    # The event loop would defer an interrupt until the prompt is answered.
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        typer.confirm(escaped(question), abort=True, err=True)
-    finally:
-        signal.signal(signal.SIGINT, before)

@@ -24,7 +24,12 @@ from aquifer_admin.cluster.lookup import serves_only_apache_kafka
 from aquifer_admin.services.blocking import waking_on_signals
 from aquifer_admin.services.connection import ConnectionOptions, KafkaOptions, Session
 from aquifer_admin.services.peer import Role
-from aquifer_admin.terminal.kafka_options import ApacheBootstrapOption, ConfigOption, PropertyOption
+from aquifer_admin.terminal.kafka_options import (
+    ApacheBootstrapOption,
+    BootstrapOption,
+    ConfigOption,
+    PropertyOption,
+)
 from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
 
@@ -136,6 +141,7 @@ def command(
     name: str,
     *,
     asks_kafka: bool = False,
+    talks_kafka: bool = False,
     nodes_only: bool = False,
     kafka_tool: str | None = None,
     on_replica: bool = False,
@@ -149,11 +155,14 @@ def command(
 
     Args:
         asks_kafka: it also gets the options of `KafkaOptions`.
+        talks_kafka: likewise, for a command that uses the Kafka protocol with broker nodes too.
         nodes_only: where there is only Apache Kafka, a line says why the report is empty.
         kafka_tool: there, a failure says that the command does not apply, and names this tool.
         on_replica: it may look at a read replica's metadata. Kafka requests always may go there.
     """
-    options_given = _SHARED | (_KAFKA if asks_kafka else {})
+    options_given = _SHARED | (_KAFKA if asks_kafka or talks_kafka else {})
+    if talks_kafka:
+        options_given["bootstrap"] = (BootstrapOption, None)
 
     def register(
         function: Callable[Concatenate[Session, P], Awaitable[Report]],

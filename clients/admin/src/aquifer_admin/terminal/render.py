@@ -138,6 +138,11 @@ def emit(report: Report, *, as_json: bool) -> None:
         raise OutputError(f"standard output: {error.strerror or error}") from error
 
 
+def print_aside(body: RenderableType) -> None:
+    """Writes to standard error."""
+    _console(stderr=True).print(body, crop=False)
+
+
 def _write(report: Report, *, as_json: bool) -> None:
     if as_json:
         print(json.dumps(report.document, indent=2))

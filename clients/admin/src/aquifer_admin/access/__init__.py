@@ -1,0 +1,1 @@
+"""ACLs, SCRAM users and client quotas, over the Kafka protocol."""

@@ -1,0 +1,79 @@
+"""Lists, creates and deletes ACLs."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.errors import AquiferError
+
+from aquifer_admin.access.failures import check
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.failures import extended
+from aquifer_admin.output.values import counted
+
+_ANY: Final = 1
+_EVERY_ACL: Final = Acl(_ANY, None, _ANY, None, None, _ANY, _ANY)  # type: ignore[arg-type]
+_AT_ONCE: Final = 500
+"""Fits the limits of one request on both kinds of broker."""
+
+
+async def read_acls(cluster: KafkaCluster) -> list[Acl]:
+    """All ACLs, in order."""
+    response = await cluster.ask_any("describe_acls", **_filter(_EVERY_ACL))
+    check(response, "list ACLs", "describe")
+    return sorted(_acl(each, entry) for each in response.resources for entry in each.acls)
+
+
+async def create_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
+    """Idempotent. After a failure, some may exist."""
+    for start in range(0, len(acls), _AT_ONCE):
+        creations = [each._asdict() for each in acls[start : start + _AT_ONCE]]
+        for each in creations:
+            each["resource_pattern_type"] = each.pop("pattern_type")
+        stored = start
+        try:
+            results = (await cluster.ask_any("create_acls", creations=creations)).results
+            stored += sum(not each.error_code for each in results)
+            for each in results:
+                check(each, "create ACLs", "alter")
+        except AquiferError as error:
+            raise _partly(error, stored, "created") from None
+
+
+async def delete_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
+    """Removes exactly these, so that none that was created since the listing goes with them. Idempotent."""
+    for start in range(0, len(acls), _AT_ONCE):
+        filters = list(map(_filter, acls[start : start + _AT_ONCE]))
+        removed = start
+        try:
+            results = (await cluster.ask_any("delete_acls", filters=filters)).filter_results
+            matches = [match for each in results for match in each.matching_acls]
+            removed += sum(not each.error_code for each in matches)
+            for each in (*results, *matches):
+                check(each, "delete ACLs", "alter")
+        except AquiferError as error:
+            raise _partly(error, removed, "deleted") from None
+
+
+def _partly(error: AquiferError, done: int, verb: str) -> AquiferError:
+    text = f"{counted(done, 'ACL')} had been {verb}; see `aquifer acls list`"
+    return extended(error, text) if done else error
+
+
+def _acl(resource: Any, entry: Any) -> Acl:
+    return Acl(
+        *(getattr(resource, each) for each in Acl._fields[:3]),
+        *(getattr(entry, each) for each in Acl._fields[3:]),
+    )
+
+
+def _filter(acl: Acl) -> dict[str, Any]:
+    return {
+        "resource_type_filter": acl.resource_type,
+        "resource_name_filter": acl.resource_name,
+        "pattern_type_filter": acl.pattern_type,
+        "principal_filter": acl.principal,
+        "host_filter": acl.host,
+        "operation": acl.operation,
+        "permission_type": acl.permission_type,
+    }

@@ -1,0 +1,204 @@
+"""Finds the rule that allows or denies an operation, with the broker's own evaluation."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final
+
+from aquifer_core.cluster_metadata.access import (
+    INSPECTING,
+    Acl,
+    Operation,
+    Permission,
+    ResourceType,
+)
+from aquifer_core.cluster_metadata.acl_index import AclIndex, Decision
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
+from aquifer_core.errors import AquiferError
+
+from aquifer_admin.access.failures import STANDARD_AUTHORIZER
+from aquifer_admin.access.selection import CLUSTER, Resource, java_host, word
+from aquifer_admin.apache.asking import ask_broker_configs
+from aquifer_admin.kafka.cluster import KafkaCluster
+
+_SUPER_USERS: Final = "super.users"
+_ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
+_AUTHORIZER: Final = "authorizer.class.name"
+_ONLY_ON_NODES: Final = "aquifer.authentication.timeout.ms"
+
+
+class Ground(StrEnum):
+    """What decides."""
+
+    SUPER_USER = "super_user"
+    SUSPENDED = "suspended"
+    DENY_ACL = "deny_acl"
+    ALLOW_ACL = "allow_acl"
+    PROTECTED_TOPIC = "protected_topic"
+    NO_MATCHING_ACL = "no_matching_acl"
+    NO_ACL_ON_RESOURCE = "no_acl_on_resource"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Question:
+    """An operation of a principal. Without a host, only ACLs for every host count."""
+
+    principal: str
+    operation: Operation
+    resource: Resource
+    host: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Authorizer:
+    """What decides beside the ACLs. None stands for unknown.
+
+    Attributes:
+        why_unknown: completes "... is unknown, because".
+    """
+
+    super_users: frozenset[str] | None = None
+    allows_everyone: bool | None = None
+    on_broker_nodes: bool | None = None
+    is_suspended: bool | None = None
+    class_name: str | None = None
+    why_unknown: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explanation:
+    """A verdict.
+
+    Attributes:
+        allowed: None if it depends on `allow.everyone.if.no.acl.found`, and that is unknown.
+        overridden: ACLs that match and allow, but lose.
+        other_hosts: ACLs that would match from another host.
+        unknown: the settings that could not be read, and could change the verdict.
+    """
+
+    allowed: bool | None
+    ground: Ground
+    deciding: Sequence[Acl] = ()
+    overridden: Sequence[Acl] = ()
+    other_hosts: Sequence[Acl] = ()
+    unknown: Sequence[str] = ()
+    notices: Sequence[str] = ()
+
+
+async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
+    """The settings on which all brokers that answer agree."""
+    answers = (await ask_broker_configs(cluster, cluster.brokers)).values()
+    configs = [each for each in answers if not isinstance(each, AquiferError)]
+    if not configs:
+        return Authorizer(
+            why_unknown="no broker showed its settings, for which this login needs describe-configs on the cluster"
+        )
+    each_broker = list(map(_authorizer, configs))
+    first = each_broker[0]
+    differing = {
+        name: None
+        for name in ("super_users", "allows_everyone")
+        if any(getattr(each, name) != getattr(first, name) for each in each_broker)
+    }
+    return replace(first, **differing, why_unknown="brokers differ in it") if differing else first
+
+
+def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> Explanation:
+    """Decides as a broker does."""
+    if question.principal in (authorizer.super_users or ()):
+        return Explanation(allowed=True, ground=Ground.SUPER_USER)
+    index = AclIndex(acls, default=bool(authorizer.allows_everyone))
+    by_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
+    found = _verdict(_decide(index, question, by_name=by_name), authorizer, by_name=by_name)
+    if by_name and found.allowed:
+        named = [each for each in found.deciding if each.resource_name == question.resource[1]]
+        found = replace(found, deciding=named)
+    unknown = [_ALLOW_EVERYONE] if found.allowed is None else []
+    unknown += [_SUPER_USERS] if not found.allowed and authorizer.super_users is None else []
+    notices = [
+        *(
+            f"{each} could change this. It is unknown, because {authorizer.why_unknown}."
+            for each in unknown
+        ),
+        *_reservations(question, found, authorizer),
+        *_other_ways(question, found, index),
+    ]
+    return replace(found, unknown=unknown, notices=notices)
+
+
+def _authorizer(configs: Mapping[str, str]) -> Authorizer:
+    """Apache Kafka lists these two keys only if they are set, and then hides their values."""
+    on_nodes = bool(configs.get(_ONLY_ON_NODES))
+    users, everyone = configs.get(_SUPER_USERS), configs.get(_ALLOW_EVERYONE, "false")
+    listed = frozenset(filter(None, map(str.strip, (users or "").split(";"))))
+    return Authorizer(
+        super_users=None if users == "" and not on_nodes else listed,
+        allows_everyone=everyone.strip().lower() == "true" if everyone else None,
+        on_broker_nodes=on_nodes,
+        class_name=None if on_nodes else configs.get(_AUTHORIZER),
+        why_unknown="Apache Kafka hides its value",
+    )
+
+
+def _decide(index: AclIndex, question: Question, *, by_name: bool = False) -> Decision:
+    host = java_host(question.host or "")
+    return index.decide(
+        question.principal, host, question.operation, *question.resource, by_name=by_name
+    )
+
+
+def _verdict(decision: Decision, authorizer: Authorizer, *, by_name: bool) -> Explanation:
+    allows = sorted(each for each in decision.matching if each.permission_type == Permission.ALLOW)
+    denies = sorted(set(decision.matching).difference(allows))
+    found = Explanation(
+        allowed=decision.allowed,
+        ground=Ground.NO_MATCHING_ACL,
+        other_hosts=sorted(decision.other_hosts),
+    )
+    if authorizer.is_suspended:
+        return replace(found, allowed=False, ground=Ground.SUSPENDED, overridden=allows)
+    if denies:
+        return replace(found, ground=Ground.DENY_ACL, deciding=denies, overridden=allows)
+    if by_name and not decision.allowed:
+        return replace(found, ground=Ground.PROTECTED_TOPIC, overridden=allows)
+    if allows:
+        return replace(found, ground=Ground.ALLOW_ACL, deciding=allows)
+    if not decision.has_acls:
+        return replace(found, allowed=authorizer.allows_everyone, ground=Ground.NO_ACL_ON_RESOURCE)
+    return found
+
+
+def _is_protected(question: Question) -> bool:
+    is_metadata_topic = question.resource == (ResourceType.TOPIC, DEFAULT_NAME)
+    return is_metadata_topic and question.operation not in INSPECTING
+
+
+def _reservations(question: Question, found: Explanation, authorizer: Authorizer) -> Iterator[str]:
+    if authorizer.class_name not in (None, STANDARD_AUTHORIZER):
+        yield f"This is the verdict of Kafka's StandardAuthorizer; the brokers use {authorizer.class_name}."
+    if found.allowed and authorizer.on_broker_nodes and authorizer.is_suspended is None:
+        yield "This assumes that no recovery has suspended the ACLs; `aquifer access confirm` shows that."
+    if found.allowed and authorizer.on_broker_nodes is None and _is_protected(question):
+        yield "On broker nodes, only an ACL with this topic's full name allows changing it."
+    if not authorizer.on_broker_nodes:
+        for host in sorted({each.host for each in found.deciding}):
+            if host != java_host(host):
+                yield f"Apache Kafka ignores an ACL for the host {host}; it must be written {java_host(host)}."
+
+
+def _other_ways(question: Question, found: Explanation, index: AclIndex) -> Iterator[str]:
+    """Brokers accept a second permission for some requests."""
+    operation = question.operation
+    if found.allowed or found.ground in (Ground.SUSPENDED, Ground.PROTECTED_TOPIC):
+        return
+    if (
+        question.resource[0] == ResourceType.TOPIC
+        and operation in (Operation.CREATE, Operation.DELETE)
+        and _decide(index, replace(question, resource=CLUSTER)).allowed
+    ):
+        verb = word(Operation, operation)
+        yield f"It can still {verb} the topic, because it is allowed {verb} on the cluster."
+    if operation == Operation.IDEMPOTENT_WRITE and index.allows_some_topic(
+        question.principal, java_host(question.host or ""), Operation.WRITE
+    ):
+        yield "It can still use an idempotent producer, because it may write to a topic."

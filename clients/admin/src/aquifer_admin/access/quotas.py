@@ -1,0 +1,56 @@
+"""Lists and changes client quotas (KIP-546)."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from aquifer_admin.access.failures import check
+from aquifer_admin.kafka.cluster import KafkaCluster
+
+Entity: TypeAlias = Mapping[str, str | None]
+"""The name for each entity type, which is `user`, `client-id` or `ip`. None is the default."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quota:
+    """A limit, in the unit of its key."""
+
+    entity: Entity
+    key: str
+    value: float
+
+
+async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
+    """All quotas, by entity and key."""
+    response = await cluster.ask_any("describe_client_quotas", components=[], strict=False)
+    check(response, "list quotas", "describe-configs")
+    found = [
+        Quota(
+            entity=dict(
+                sorted(((p.entity_type, p.entity_name) for p in entry.entity), reverse=True)
+            ),
+            key=each.key,
+            value=each.value,
+        )
+        for entry in response.entries or ()
+        for each in entry.values
+    ]
+    return sorted(
+        found, key=lambda each: ([(k, name or "") for k, name in each.entity.items()], each.key)
+    )
+
+
+async def alter_quotas(
+    cluster: KafkaCluster, entity: Entity, values: Mapping[str, float | None], *, dry_run: bool
+) -> None:
+    """Sets the values of one entity together; None removes one. In a dry run the broker only validates them."""
+    entry = {
+        "entity": [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()],
+        "ops": [
+            {"key": key, "value": float(value or 0), "remove": value is None}
+            for key, value in values.items()
+        ],
+    }
+    response = await cluster.ask_any("alter_client_quotas", entries=[entry], validate_only=dry_run)
+    for each in response.entries:
+        check(each, "change quotas", "alter-configs")

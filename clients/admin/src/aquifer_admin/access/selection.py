@@ -1,0 +1,216 @@
+"""The ACLs that a command line names, exactly or as a filter."""
+
+import ipaddress
+import itertools
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final, TypeAlias
+
+from aquifer_core.cluster_metadata.access import (
+    CLUSTER_NAME,
+    OPERATIONS,
+    WILDCARD,
+    Acl,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.text.escaping import shortened
+
+from aquifer_admin.output.errors import UsageError
+
+Resource: TypeAlias = tuple[ResourceType, str]
+
+CLUSTER: Final[Resource] = (ResourceType.CLUSTER, CLUSTER_NAME)
+
+# What `kafka-acls.sh` grants.
+_PRODUCER: Final = {
+    ResourceType.TOPIC: (Operation.WRITE, Operation.DESCRIBE, Operation.CREATE),
+    ResourceType.TRANSACTIONAL_ID: (Operation.WRITE, Operation.DESCRIBE),
+}
+_CONSUMER: Final = {
+    ResourceType.TOPIC: (Operation.READ, Operation.DESCRIBE),
+    ResourceType.GROUP: (Operation.READ,),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """The values of the options. One that is empty was not given."""
+
+    principals: Sequence[str] = ()
+    resources: Sequence[Resource] = ()
+    operations: Sequence[Operation] = ()
+    hosts: Sequence[str] = ()
+    permission: Permission | None = None
+    prefixed: bool = False
+    producer: bool = False
+    consumer: bool = False
+    idempotent: bool = False
+
+    def exact(self) -> list[Acl]:
+        """Every combination, in order. The defaults are ALLOW, literal names and the host `*`.
+
+        Raises:
+            UsageError: an option is missing, or would have no effect.
+        """
+        if not self.principals or not self.resources:
+            raise UsageError(
+                "give --principal, and --topic, --group, --transactional-id or --cluster"
+            )
+        if self.prefixed and set(self.resources) == {CLUSTER}:
+            raise UsageError("--prefixed does not apply to --cluster")
+        combinations = itertools.product(
+            self._actions(), self.principals, map(java_host, self.hosts or [WILDCARD])
+        )
+        permission = self.permission or Permission.ALLOW
+        return sorted(
+            {
+                Acl(kind, name, self._pattern(kind), principal, host, operation, permission)
+                for ((kind, name), operation), principal, host in combinations
+            }
+        )
+
+    def among(self, acls: Iterable[Acl], *, applying: bool = False) -> list[Acl]:
+        """Those that agree with every given option.
+
+        Args:
+            applying: a resource also selects the wildcard and the prefixes that cover it, and a user `User:*`.
+        """
+        hosts = set(map(java_host, self.hosts))
+        principals = {*self.principals, *(["User:*"] if applying and self.principals else [])}
+        return [
+            acl
+            for acl in acls
+            if (not principals or acl.principal in principals)
+            and (not hosts or java_host(acl.host) in hosts)
+            and (not self.operations or acl.operation in self.operations)
+            and self.permission in (None, acl.permission_type)
+            and self._has_resource(acl, applying=applying)
+        ]
+
+    def _has_resource(self, acl: Acl, *, applying: bool) -> bool:
+        is_prefix = acl.pattern_type == PatternType.PREFIXED
+        if not self.resources:
+            return is_prefix or not self.prefixed
+        names = [name for kind, name in self.resources if kind == acl.resource_type]
+        if not applying:
+            is_same_pattern = acl.pattern_type == self._pattern(acl.resource_type)
+            return is_same_pattern and acl.resource_name in names
+        return any(
+            each.startswith(acl.resource_name)
+            if is_prefix
+            else acl.resource_name in (each, WILDCARD)
+            for each in names
+        )
+
+    def _pattern(self, kind: int) -> PatternType:
+        is_prefix = self.prefixed and kind != ResourceType.CLUSTER
+        return PatternType.PREFIXED if is_prefix else PatternType.LITERAL
+
+    def _actions(self) -> Iterable[tuple[Resource, Operation]]:
+        if self.idempotent and not self.producer:
+            raise UsageError("--idempotent needs --producer")
+        if bool(self.operations) == (self.producer or self.consumer):
+            raise UsageError("give either --operation, or --producer, --consumer or both")
+        return (
+            itertools.product(self.resources, self.operations) if self.operations else self._roles()
+        )
+
+    def _roles(self) -> Iterator[tuple[Resource, Operation]]:
+        kinds = {kind for kind, _ in self.resources}
+        if ResourceType.TOPIC not in kinds:
+            raise UsageError("--producer and --consumer need --topic")
+        if self.consumer and ResourceType.GROUP not in kinds:
+            raise UsageError("--consumer needs --group; give '*' for every group")
+        roles = [_PRODUCER] * self.producer + [_CONSUMER] * self.consumer
+        if idle := kinds.difference(*roles):
+            raise UsageError(
+                f"--{word(ResourceType, min(idle))} has no effect here: --producer takes topics and"
+                " transactional ids, and --consumer topics and groups"
+            )
+        for role, resource in itertools.product(roles, self.resources):
+            yield from ((resource, each) for each in role.get(resource[0], ()))
+        if self.idempotent:
+            yield CLUSTER, Operation.IDEMPOTENT_WRITE
+
+
+def check_effective(acl: Acl) -> None:
+    """Raises `UsageError` for an ACL that a broker would refuse, or would store and never match."""
+    name = acl.resource_name
+    is_pattern = WILDCARD in name and acl.resource_type == ResourceType.TOPIC
+    if acl.pattern_type == PatternType.PREFIXED and (name == WILDCARD or is_pattern):
+        raise UsageError(f"{shortened(name)!r} is no prefix; leave out the *, or --prefixed")
+    if is_pattern and name != WILDCARD:
+        raise UsageError(
+            f"* matches only on its own; for {shortened(name)!r}, give the start of the names and --prefixed"
+        )
+    check_principal(acl.principal)
+    try:
+        if acl.host != WILDCARD:
+            ipaddress.ip_network(acl.host, strict=False)
+    except ValueError:
+        raise UsageError(
+            f"invalid host {shortened(acl.host)!r}; brokers compare addresses, so give one, a CIDR block or *"
+        ) from None
+    if acl.operation != Operation.ALL:
+        check_operation(ResourceType(acl.resource_type), Operation(acl.operation))
+    try:
+        acl.validate()
+    except InvalidRequestError as error:
+        raise UsageError(error.message) from None
+
+
+def check_principal(principal: str) -> None:
+    """Raises `UsageError` for a misspelling of `User:name`."""
+    kind, _, name = principal.partition(":")
+    if not name or name != name.strip() or (kind != "User" and kind.strip().lower() == "user"):
+        raise UsageError(f"invalid principal {shortened(principal)!r}; write User:NAME")
+
+
+def check_operation(kind: ResourceType, operation: Operation) -> None:
+    """Raises `UsageError` if no request needs the operation on that type of resource."""
+    # Delete on the cluster allows deleting any topic, although Kafka does not list it.
+    known = {*OPERATIONS[kind], *([Operation.DELETE] if kind == ResourceType.CLUSTER else [])}
+    if operation not in known:
+        raise UsageError(
+            f"{word(Operation, operation)} does not apply to --{word(ResourceType, kind)}; use"
+            f" {', '.join(word(Operation, each) for each in sorted(known))}"
+        )
+
+
+def principal_of(text: str) -> str:
+    """A name without a type is a user's."""
+    return text if ":" in text else f"User:{text}"
+
+
+def operation_of(text: str) -> Operation:
+    """From `describe-configs`, `DESCRIBE_CONFIGS` or `DescribeConfigs`; raises `UsageError`."""
+    wanted = text.upper().replace("-", "").replace("_", "")
+    for each in Operation:
+        if each.name.replace("_", "") == wanted:
+            return each
+    known = ", ".join(word(Operation, each) for each in Operation)
+    raise UsageError(f"unknown operation {shortened(text)!r}; use {known}")
+
+
+def word(kind: type[IntEnum], value: int) -> str:
+    """A protocol value as the options spell it; its number if only a later Kafka knows it."""
+    try:
+        return kind(value).name.lower().replace("_", "-")
+    except ValueError:
+        return str(value)
+
+
+def java_host(host: str) -> str:
+    """An IPv6 address as Java prints it, because Apache Kafka compares the text. Others are unchanged."""
+    try:
+        address = ipaddress.IPv6Address(host)
+    except ValueError:
+        return host
+    if address.ipv4_mapped or address.scope_id:
+        return str(address.ipv4_mapped or host)
+    return ":".join(f"{int(each, 16):x}" for each in address.exploded.split(":"))

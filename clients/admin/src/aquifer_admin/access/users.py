@@ -1,0 +1,134 @@
+"""Lists, sets and deletes SCRAM credentials (KIP-554)."""
+
+import hashlib
+import secrets
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.text.escaping import shortened
+from confluent_kafka import KafkaError
+
+from aquifer_admin.access.failures import check
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.failures import extended
+from aquifer_admin.output.values import counted
+
+DEFAULT_MECHANISM: Final = "SCRAM-SHA-512"
+
+_NUMBERS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
+_MECHANISMS: Final = {number: name for name, number in _NUMBERS.items()}
+_SALT_BYTES: Final = 32
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Credential:
+    """What a broker shows of a user's password for one mechanism."""
+
+    user: str
+    mechanism: str
+    iterations: int
+
+
+async def read_credentials(cluster: KafkaCluster) -> list[Credential]:
+    """All stored ones, by user and mechanism."""
+    # Null also means all users, but Apache Kafka then sends no response to a client that it denies.
+    response = await cluster.ask_any("describe_user_scram_credentials", users=[])
+    for each in (response, *response.results):
+        check(each, "list users", "describe")
+    found = [
+        Credential(
+            user=each.user, mechanism=_MECHANISMS[info.mechanism], iterations=info.iterations
+        )
+        for each in response.results
+        for info in each.credential_infos
+    ]
+    return sorted(found, key=lambda each: (each.user, each.mechanism))
+
+
+def plan_credentials(
+    user: str,
+    stored: Sequence[Credential],
+    mechanisms: Sequence[str],
+    iterations: int | None,
+    *,
+    replace: bool,
+) -> list[Credential]:
+    """The credentials to set. By default a new password replaces all of the user's, and keeps their iterations.
+
+    Raises:
+        InvalidRequestError: one exists, and `replace` is not set.
+    """
+    own = {each.mechanism: each.iterations for each in stored if each.user == user}
+    wanted = sorted(set(mechanisms or own or [DEFAULT_MECHANISM]))
+    if not replace and (taken := own.keys() & wanted):
+        raise InvalidRequestError(
+            f"user {shortened(user)!r} already has a password for {min(taken)}; pass --replace to change it"
+        )
+    return [
+        Credential(
+            user=user, mechanism=each, iterations=iterations or own.get(each, MIN_SCRAM_ITERATIONS)
+        )
+        for each in wanted
+    ]
+
+
+def select_credentials(
+    stored: Sequence[Credential], users: Sequence[str], mechanisms: Sequence[str] = ()
+) -> list[Credential]:
+    """Those of some users; without `mechanisms`, all of theirs.
+
+    Raises:
+        InvalidRequestError: a user has none.
+    """
+    found = [
+        each
+        for each in stored
+        if each.user in users and (not mechanisms or each.mechanism in mechanisms)
+    ]
+    if missing := set(users).difference(each.user for each in found):
+        raise InvalidRequestError(
+            f"user {shortened(min(missing))!r} has no stored {' or '.join(mechanisms) or 'SCRAM'} credential;"
+            " see `aquifer users list`, which omits the users in the brokers' own files"
+        )
+    return found
+
+
+async def set_password(
+    cluster: KafkaCluster, credentials: Sequence[Credential], password: str
+) -> None:
+    """Sends only salted hashes."""
+    upsertions = []
+    for each in credentials:
+        salt = secrets.token_bytes(_SALT_BYTES)
+        salted = hashlib.pbkdf2_hmac(
+            SCRAM_HASHES[each.mechanism], password.encode(), salt, each.iterations
+        )
+        upsertions.append(
+            _key(each) | {"iterations": each.iterations, "salt": salt, "salted_password": salted}
+        )
+    await _alter(cluster, "upsertions", upsertions)
+
+
+async def delete_credentials(cluster: KafkaCluster, credentials: Sequence[Credential]) -> None:
+    """Idempotent."""
+    await _alter(cluster, "deletions", list(map(_key, credentials)))
+
+
+async def _alter(cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]]) -> None:
+    """A request may name a user only once, so each change is one request."""
+    for done, change in enumerate(changes):
+        fields = {"deletions": [], "upsertions": [], field: [change]}
+        try:
+            for each in (await cluster.ask_any("alter_user_scram_credentials", **fields)).results:
+                if each.error_code != KafkaError.RESOURCE_NOT_FOUND:
+                    check(each, f"change user {shortened(each.user)!r}", "alter")
+        except AquiferError as error:
+            text = f"{counted(done, 'credential')} had been changed; see `aquifer users list`"
+            raise (extended(error, text) if done else error) from None
+
+
+def _key(credential: Credential) -> dict[str, Any]:
+    return {"name": credential.user, "mechanism": _NUMBERS[credential.mechanism]}

@@ -1,0 +1,376 @@
+"""`aquifer acls`: list, create, delete and explain ACLs."""
+
+import ipaddress
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.cluster_metadata.access import (
+    Acl,
+    Operation,
+    PatternType,
+    Permission,
+    ResourceType,
+)
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.text.escaping import shortened
+
+from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
+from aquifer_admin.access.explanation import Explanation, Ground, Question, explain, read_authorizer
+from aquifer_admin.access.selection import (
+    CLUSTER,
+    Resource,
+    Selection,
+    check_effective,
+    check_operation,
+    check_principal,
+    java_host,
+    operation_of,
+    principal_of,
+    word,
+)
+from aquifer_admin.kafka.cluster import connect
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.errors import UsageError
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.changes import change_report, delete_shown
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.kafka_options import at_most_one
+from aquifer_admin.terminal.kafka_settings import admin_settings
+from aquifer_admin.terminal.prompts import DryRunOption, YesOption
+from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
+
+app = typer.Typer(help="List, create, delete and explain ACLs.", no_args_is_help=True)
+
+_COLUMNS: Final = (
+    Column(key="principal", header="PRINCIPAL", wraps=True),
+    Column(key="permission", header="PERMISSION", bad=lambda value: value == "deny"),
+    Column(key="operation", header="OPERATION"),
+    Column(key="resource_type", header="RESOURCE"),
+    Column(key="resource_name", header="NAME", wraps=True),
+    Column(key="pattern_type", header="PATTERN"),
+    Column(key="host", header="HOST"),
+)
+_GROUNDS: Final = {
+    Ground.SUPER_USER: "It is in super.users, so no ACL applies to it.",
+    Ground.SUSPENDED: "A recovery has suspended all ACLs; see `aquifer access confirm`.",
+    Ground.DENY_ACL: "An ACL denies it, and a deny overrides every allow.",
+    Ground.ALLOW_ACL: "An ACL allows it, and none denies it.",
+    Ground.PROTECTED_TOPIC: "Only an ACL with its full name allows changing the remote log metadata topic.",
+    Ground.NO_MATCHING_ACL: "The resource has ACLs, but none allows this.",
+    Ground.NO_ACL_ON_RESOURCE: "The resource has no ACL, so allow.everyone.if.no.acl.found decides.",
+}
+
+_Names = list[str] | None
+Principals = Annotated[
+    _Names,
+    typer.Option("--principal", metavar="User:NAME", help="Repeatable; User:* is everyone."),
+]
+Topics = Annotated[_Names, typer.Option("--topic", metavar="NAME", help="A topic, or '*'.")]
+Groups = Annotated[_Names, typer.Option("--group", metavar="ID", help="A group, or '*'.")]
+TransactionalIds = Annotated[
+    _Names, typer.Option("--transactional-id", metavar="ID", help="A transactional id, or '*'.")
+]
+Cluster = Annotated[bool, typer.Option("--cluster", help="The cluster.")]
+Prefixed = Annotated[bool, typer.Option("--prefixed", help="The names are prefixes.")]
+Operations = Annotated[
+    _Names,
+    typer.Option(
+        "--operation",
+        metavar="NAME",
+        help="Such as read, write, describe-configs or all; repeatable.",
+    ),
+]
+Hosts = Annotated[
+    _Names,
+    typer.Option("--host", metavar="ADDRESS", help="The client's address, a CIDR block or '*'."),
+]
+Allow = Annotated[bool, typer.Option("--allow", help="ACLs that allow.")]
+Deny = Annotated[bool, typer.Option("--deny", help="ACLs that deny.")]
+Producer = Annotated[
+    bool,
+    typer.Option(
+        "--producer",
+        help="Write, describe and create on the topics; write and describe on the transactional ids.",
+    ),
+]
+Consumer = Annotated[
+    bool, typer.Option("--consumer", help="Read and describe on the topics; read on the groups.")
+]
+Idempotent = Annotated[
+    bool,
+    typer.Option("--idempotent", help="With --producer, also idempotent-write on the cluster."),
+]
+
+
+@command(app, "list", talks_kafka=True)
+async def list_acls(
+    session: Session,
+    *,
+    principal: Principals = None,
+    topic: Topics = None,
+    group: Groups = None,
+    transactional_id: TransactionalIds = None,
+    cluster: Cluster = False,
+    prefixed: Prefixed = False,
+    operation: Operations = None,
+    host: Hosts = None,
+    allow: Allow = False,
+    deny: Deny = False,
+    applying: Annotated[
+        bool,
+        typer.Option(
+            "--applying",
+            help="Also the prefixes and wildcards that cover the names and principals.",
+        ),
+    ] = False,
+) -> Report:
+    """List the ACLs that agree with every given option."""
+    at_most_one({"--prefixed": prefixed, "--applying": applying})
+    resources = _resources(topic, group, transactional_id, cluster=cluster)
+    wanted = _selection(
+        principal, resources, operation, host, allow=allow, deny=deny, prefixed=prefixed
+    )
+    async with connect(session, admin_settings(session)) as kafka:
+        rows = _rows(wanted.among(await read_acls(kafka), applying=applying))
+    return Report(document={"acls": rows}, body=table("ACLs", _COLUMNS, rows))
+
+
+@command(app, "create", talks_kafka=True)
+async def create(
+    session: Session,
+    *,
+    principal: Principals = None,
+    topic: Topics = None,
+    group: Groups = None,
+    transactional_id: TransactionalIds = None,
+    cluster: Cluster = False,
+    prefixed: Prefixed = False,
+    operation: Operations = None,
+    producer: Producer = False,
+    consumer: Consumer = False,
+    idempotent: Idempotent = False,
+    host: Hosts = None,
+    allow: Allow = False,
+    deny: Deny = False,
+    dry_run: DryRunOption = False,
+) -> Report:
+    """Create an ACL for each combination of the options. By default they allow, from every host."""
+    resources = _resources(topic, group, transactional_id, cluster=cluster)
+    given = _selection(
+        principal, resources, operation, host, allow=allow, deny=deny, prefixed=prefixed
+    )
+    acls = replace(given, producer=producer, consumer=consumer, idempotent=idempotent).exact()
+    for each in acls:
+        check_effective(each)
+    async with connect(session, admin_settings(session)) as kafka:
+        stored = set(await read_acls(kafka))
+        if not dry_run:
+            # Also those that are listed: the broker's copy can be behind a deletion.
+            await create_acls(kafka, acls)
+    new = _rows(each for each in acls if each not in stored)
+    report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
+    return _with_others(report, "existing", "Already there", [e for e in acls if e in stored])
+
+
+@command(app, "delete", talks_kafka=True)
+async def delete(
+    session: Session,
+    *,
+    principal: Principals = None,
+    topic: Topics = None,
+    group: Groups = None,
+    transactional_id: TransactionalIds = None,
+    cluster: Cluster = False,
+    prefixed: Prefixed = False,
+    operation: Operations = None,
+    producer: Producer = False,
+    consumer: Consumer = False,
+    idempotent: Idempotent = False,
+    host: Hosts = None,
+    allow: Allow = False,
+    deny: Deny = False,
+    every: Annotated[
+        bool,
+        typer.Option("--all", help="Every ACL that `aquifer acls list` shows with these options."),
+    ] = False,
+    dry_run: DryRunOption = False,
+    yes: YesOption = False,
+) -> Report:
+    """Delete exactly the ACLs that `aquifer acls create` makes with the same options."""
+    resources = _resources(topic, group, transactional_id, cluster=cluster)
+    given = _selection(
+        principal, resources, operation, host, allow=allow, deny=deny, prefixed=prefixed
+    )
+    at_most_one(
+        {
+            "--all": every,
+            "--producer, --consumer or --idempotent": producer or consumer or idempotent,
+        }
+    )
+    if every and not (principal or resources):
+        raise UsageError("--all needs --principal or a resource")
+    exact = replace(given, producer=producer, consumer=consumer, idempotent=idempotent)
+    named = set() if every else set(exact.exact())
+    async with connect(session, admin_settings(session)) as kafka:
+        stored = await read_acls(kafka)
+        found = given.among(stored) if every else [e for e in stored if _respelled(e) in named]
+        if not found:
+            raise InvalidRequestError(
+                "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"
+            )
+        work = partial(delete_acls, kafka, found)
+        report = await delete_shown(work, "ACL", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes)
+    missing = sorted(named.difference(map(_respelled, found)))
+    return _with_others(report, "missing", "Not found", missing)
+
+
+@command(app, "explain", talks_kafka=True)
+async def explain_operation(
+    session: Session,
+    *,
+    principal: Annotated[str, typer.Option(metavar="User:NAME", help="Who asks.")],
+    operation: Annotated[str, typer.Option(metavar="NAME", help="Such as read or write.")],
+    topic: Annotated[_Names, typer.Option(metavar="NAME", help="On this topic.")] = None,
+    group: Annotated[_Names, typer.Option(metavar="ID", help="On this group.")] = None,
+    transactional_id: Annotated[
+        _Names, typer.Option(metavar="ID", help="On this transactional id.")
+    ] = None,
+    cluster: Annotated[bool, typer.Option("--cluster", help="On the cluster.")] = False,
+    host: Annotated[
+        str | None,
+        typer.Option(metavar="ADDRESS", help="From this address. Default: one that no ACL names."),
+    ] = None,
+) -> Report:
+    """Say which rule allows or denies an operation."""
+    resources = _resources(topic, group, transactional_id, cluster=cluster)
+    question = _question(principal, operation, resources, host)
+    settings = admin_settings(session)
+    async with connect(session, settings) as kafka:
+        acls, authorizer = await read_acls(kafka), await read_authorizer(kafka)
+    if not settings.bootstrap:
+        # The metadata service has named these brokers. Only it knows of a suspension.
+        authorizer = replace(authorizer, on_broker_nodes=True)
+        with suppress(AquiferError):
+            state = await session.metadata.describe_access_control()
+            authorizer = replace(authorizer, is_suspended=state.suspended)
+    return _explanation_report(question, explain(question, acls, authorizer))
+
+
+def _question(
+    principal: str, operation: str, resources: Sequence[Resource], host: str | None
+) -> Question:
+    if len(resources) != 1:
+        raise UsageError("give one --topic, --group or --transactional-id, or --cluster")
+    question = Question(
+        principal=principal_of(principal),
+        operation=operation_of(operation),
+        resource=resources[0],
+        host=host,
+    )
+    check_principal(question.principal)
+    check_operation(resources[0][0], question.operation)
+    try:
+        if host is not None:
+            ipaddress.ip_address(host)
+    except ValueError:
+        raise UsageError(f"invalid --host {shortened(str(host))!r}; give an IP address") from None
+    return question
+
+
+def _explanation_report(question: Question, found: Explanation) -> Report:
+    kind, name = question.resource
+    operation = word(Operation, question.operation)
+    verdict = {True: "Allowed", False: "Denied", None: "Unknown"}[found.allowed]
+    resource = (
+        "the cluster" if kind == ResourceType.CLUSTER else f"{word(ResourceType, kind)} {name!r}"
+    )
+    origin = f" from {question.host}" if question.host else ""
+    ground = _GROUNDS[found.ground]
+    granted = {each.operation for each in found.deciding}
+    if granted and granted.isdisjoint((question.operation, Operation.ALL)):
+        ground += f" Allowing {word(Operation, min(granted))} implies {operation}."
+    lists = {
+        "deciding": ("Decided by", found.deciding),
+        "overridden": ("Overridden", found.overridden),
+        "other_hosts": ("Only for other hosts; see --host", found.other_hosts),
+    }
+    document: Document = {
+        "principal": question.principal,
+        "operation": operation,
+        "resource_type": word(ResourceType, kind),
+        "resource_name": name,
+        "host": question.host,
+        "allowed": found.allowed,
+        "reason": found.ground.value,
+        **{key: _rows(acls) for key, (_, acls) in lists.items()},
+        "unknown": list(found.unknown),
+        "notices": [],
+    }
+    body = stacked(
+        f"{verdict}: {operation} on {resource} for {question.principal}{origin}. {ground}",
+        *(table(title, _COLUMNS, document[key]) for key, (title, acls) in lists.items() if acls),
+    )
+    return with_notices(Report(document=document, body=body), found.notices)
+
+
+def _resources(
+    topics: _Names, groups: _Names, transactional_ids: _Names, *, cluster: bool
+) -> list[Resource]:
+    named = {
+        ResourceType.TOPIC: topics,
+        ResourceType.GROUP: groups,
+        ResourceType.TRANSACTIONAL_ID: transactional_ids,
+    }
+    found = [(kind, name) for kind, names in named.items() for name in names or ()]
+    return found + [CLUSTER] * cluster
+
+
+def _selection(
+    principals: _Names,
+    resources: Sequence[Resource],
+    operations: _Names,
+    hosts: _Names,
+    *,
+    allow: bool,
+    deny: bool,
+    prefixed: bool,
+) -> Selection:
+    at_most_one({"--allow": allow, "--deny": deny})
+    return Selection(
+        principals=list(map(principal_of, principals or ())),
+        resources=resources,
+        operations=list(map(operation_of, operations or ())),
+        hosts=hosts or (),
+        permission=Permission.ALLOW if allow else Permission.DENY if deny else None,
+        prefixed=prefixed,
+    )
+
+
+def _respelled(acl: Acl) -> Acl:
+    return acl._replace(host=java_host(acl.host))
+
+
+def _with_others(report: Report, key: str, title: str, acls: Sequence[Acl]) -> Report:
+    """Adds the ACLs that were named and needed no change."""
+    rows = _rows(acls)
+    body = stacked(report.body, table(title, _COLUMNS, rows)) if rows else report.body
+    return Report(document=report.document | {key: rows}, body=body)
+
+
+def _rows(acls: Iterable[Acl]) -> list[Document]:
+    return [
+        {
+            "principal": each.principal,
+            "permission": word(Permission, each.permission_type),
+            "operation": word(Operation, each.operation),
+            "resource_type": word(ResourceType, each.resource_type),
+            "resource_name": each.resource_name,
+            "pattern_type": word(PatternType, each.pattern_type),
+            "host": each.host,
+        }
+        for each in acls
+    ]

@@ -1,0 +1,152 @@
+"""`aquifer users`: list, create and delete SCRAM users."""
+
+from collections.abc import Iterable
+from dataclasses import asdict
+from functools import partial
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.bounds.access import ACCESS_NAME, SCRAM_ITERATIONS
+from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES
+
+from aquifer_admin.access.users import (
+    DEFAULT_MECHANISM,
+    Credential,
+    delete_credentials,
+    plan_credentials,
+    read_credentials,
+    select_credentials,
+    set_password,
+)
+from aquifer_admin.kafka.cluster import connect
+from aquifer_admin.output.documents import Document
+from aquifer_admin.output.errors import UsageError
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.changes import change_report, delete_shown
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.kafka_settings import admin_settings
+from aquifer_admin.terminal.passwords import read_password
+from aquifer_admin.terminal.prompts import DryRunOption, YesOption
+from aquifer_admin.terminal.render import Column, Report, table, with_notices
+
+app = typer.Typer(help="List, create and delete SCRAM users.", no_args_is_help=True)
+
+_COLUMNS: Final = (
+    Column(key="user", header="USER", wraps=True),
+    Column(key="mechanism", header="MECHANISM"),
+    Column(key="iterations", header="ITERATIONS", justify="right"),
+)
+
+
+@command(app, "list", talks_kafka=True)
+async def list_users(
+    session: Session,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[USER]...", help="Default: all.")
+    ] = None,
+) -> Report:
+    """List the stored SCRAM credentials. Users in the brokers' own files are not among them."""
+    async with connect(session, admin_settings(session)) as cluster:
+        stored = await read_credentials(cluster)
+    rows = _rows(select_credentials(stored, names) if names else stored)
+    return Report(document={"credentials": rows}, body=table("Users", _COLUMNS, rows))
+
+
+@command(app, "create", talks_kafka=True)
+async def create(
+    session: Session,
+    # A list, because the parser would quote a password that follows the name.
+    names: Annotated[list[str], typer.Argument(metavar="USER", help="The name, without User:.")],
+    *,
+    password_file: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE", help="Has the password. Default: a prompt, or standard input."
+        ),
+    ] = None,
+    mechanism: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            help=f"{' or '.join(SCRAM_HASHES)}; repeatable. Default: those that the user has, or {DEFAULT_MECHANISM}.",
+        ),
+    ] = None,
+    iterations: Annotated[
+        int | None,
+        typer.Option(
+            min=MIN_SCRAM_ITERATIONS,
+            max=SCRAM_ITERATIONS.most,
+            help=f"Of the password's hash. Default: as before, or {MIN_SCRAM_ITERATIONS}.",
+        ),
+    ] = None,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Change the password if the user exists.")
+    ] = False,
+    dry_run: DryRunOption = False,
+) -> Report:
+    """Create a SCRAM user, or change its password."""
+    name, mechanisms = _new_name(names), _mechanisms(mechanism)
+    settings = admin_settings(session)
+    password = None if password_file is None else read_password(password_file)
+    async with connect(session, settings) as cluster:
+        stored = await read_credentials(cluster)
+        plan = plan_credentials(name, stored, mechanisms, iterations, replace=replace)
+        if not dry_run:
+            await set_password(cluster, plan, password or read_password(None))
+    own = {each.mechanism for each in stored if each.user == name}
+    rows = [asdict(each) | {"replaces": each.mechanism in own} for each in plan]
+    columns = (*_COLUMNS, Column(key="replaces", header="REPLACES"))
+    kept = sorted(own.difference(each.mechanism for each in plan))
+    return with_notices(
+        change_report("created", "credential", columns, rows, dry_run=dry_run),
+        [f"The user keeps its earlier password for {each}." for each in kept],
+    )
+
+
+@command(app, "delete", talks_kafka=True)
+async def delete(
+    session: Session,
+    names: Annotated[list[str], typer.Argument(metavar="USER...", help="Names of users.")],
+    *,
+    mechanism: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="Repeatable. Default: all.")
+    ] = None,
+    dry_run: DryRunOption = False,
+    yes: YesOption = False,
+) -> Report:
+    """Delete the SCRAM credentials of users, but not their ACLs or quotas."""
+    mechanisms = _mechanisms(mechanism)
+    async with connect(session, admin_settings(session)) as cluster:
+        found = select_credentials(await read_credentials(cluster), names, mechanisms)
+        work = partial(delete_credentials, cluster, found)
+        report = await delete_shown(
+            work, "credential", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes
+        )
+    notice = "Open connections, ACLs and quotas stay. To revoke access at once, use `aquifer acls delete --all --principal User:NAME`."
+    return with_notices(report, [notice])
+
+
+def _new_name(names: list[str]) -> str:
+    name, *rest = names
+    if rest:
+        raise UsageError(
+            "give one user; its password comes from a prompt, standard input or --password-file"
+        )
+    if not 0 < len(name.encode()) <= ACCESS_NAME.most or name != name.strip():
+        raise UsageError(
+            f"a user's name has 1 to {ACCESS_NAME.most} bytes, without white space around it"
+        )
+    if name.startswith("User:"):
+        raise UsageError("give the user's name without User:, which only principals have")
+    return name
+
+
+def _mechanisms(given: list[str] | None) -> list[str]:
+    found = [each.upper() for each in given or ()]
+    if not SCRAM_HASHES.keys() >= set(found):
+        raise UsageError(f"--mechanism must be {' or '.join(SCRAM_HASHES)}")
+    return found
+
+
+def _rows(credentials: Iterable[Credential]) -> list[Document]:
+    return list(map(asdict, credentials))

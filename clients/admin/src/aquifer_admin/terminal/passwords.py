@@ -1,0 +1,65 @@
+"""Reads a new password from a file, standard input or a prompt. No error quotes it, or the file's name, which may be it."""
+
+import getpass
+import re
+import sys
+from typing import Final
+
+import typer
+from aquifer_core.text.encoding import as_utf8
+
+from aquifer_admin.output.errors import UsageError
+from aquifer_admin.terminal.prompts import interruptible, is_interactive
+
+_MOST_BYTES: Final = 4096
+
+
+def read_password(file: str | None) -> str:
+    """From the file; if it is None or `-`, from standard input, with a prompt on a terminal.
+
+    Raises:
+        UsageError: it is unreadable, or is not one line of printable text.
+    """
+    from_input = file in (None, "-")
+    source = "standard input" if from_input else "--password-file"
+    try:
+        with interruptible():
+            if from_input and is_interactive():
+                source = "the prompt"
+                return _prompted()
+            with open(0 if from_input else str(file), "rb", closefd=not from_input) as opened:
+                data = opened.read(_MOST_BYTES + 1)
+        if len(data) > _MOST_BYTES:
+            raise ValueError(f"it has more than {_MOST_BYTES} bytes; give only the password")
+        lines = re.split(r"[\r\n]", as_utf8(data).decode().removesuffix("\x1a"))
+        password, *more = [each for each in lines if each.strip()] or [""]
+        if more:
+            raise ValueError("there are several lines; give only the password")
+        return _checked(password)
+    except OSError as error:
+        raise UsageError(f"{source}: {error.strerror}") from None
+    except UnicodeError:
+        raise UsageError(f"{source}: the password is not valid UTF-8; convert it") from None
+    except ValueError as error:
+        raise UsageError(f"{source}: {error}") from None
+
+
+def _prompted() -> str:
+    try:
+        password = _checked(getpass.getpass("New password: ", sys.stderr))
+        if getpass.getpass("Repeat it: ", sys.stderr) != password:
+            raise ValueError("the passwords differ; nothing was changed")
+    except EOFError:
+        raise typer.Abort from None
+    return password
+
+
+def _checked(password: str) -> str:
+    """A stray character would be part of the password, and show only in failed logins."""
+    if not password:
+        raise ValueError("the password is empty; type it, pipe it, or give --password-file")
+    if password != password.strip():
+        raise ValueError("the password starts or ends with white space; remove that")
+    if not password.isprintable():
+        raise ValueError("the password has an unprintable character; remove that")
+    return password

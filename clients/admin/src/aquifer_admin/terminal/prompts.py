@@ -1,0 +1,46 @@
+"""Questions on the terminal. They go to standard error, so that standard output has only the result."""
+
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Annotated
+
+import typer
+from aquifer_core.text.escaping import escaped
+from rich.console import RenderableType
+
+from aquifer_admin.terminal.render import print_aside
+
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")]
+DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")]
+
+
+def is_interactive() -> bool:
+    """Whether standard input is a terminal."""
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def confirm(question: str, subject: RenderableType | None = None) -> None:
+    """Shows the subject and asks.
+
+    Raises:
+        Abort: the answer is no.
+        BadParameter: there is no terminal.
+    """
+    if not is_interactive():
+        raise typer.BadParameter("cannot prompt for confirmation; pass --yes")
+    if subject is not None:
+        print_aside(subject)
+    with interruptible():
+        typer.confirm(escaped(question), abort=True, err=True)
+
+
+@contextmanager
+def interruptible() -> Iterator[None]:
+    """The event loop would defer an interrupt until a blocking read has ended."""
+    with ExitStack() as stack:
+        with suppress(ValueError):  # not the main thread
+            before = signal.signal(signal.SIGINT, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGINT, before)
+        yield

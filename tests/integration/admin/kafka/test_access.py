@@ -1,0 +1,86 @@
+"""`aquifer users`, `acls` and `quotas` as processes: prompts, pipes and failures. See also tests/differential."""
+
+import asyncio
+import os
+import pty
+import termios
+
+import pytest
+from fixtures.broker.node import bootstrap
+from fixtures.clients.kafka_security import (
+    User,
+    acl,
+    client_properties,
+    password_of,
+    secure_properties,
+)
+from fixtures.polling import eventually
+
+SCRAM = "SCRAM-SHA-256"
+
+
+@pytest.fixture
+async def admin(start_broker, piped_command):
+    node = await start_broker(**secure_properties())
+    login = "".join(f"{key}={value}\n" for key, value in client_properties().items())
+    piped_command.environment |= {
+        "AQUIFER_ADMIN_BOOTSTRAP": bootstrap(node),
+        "AQUIFER_ADMIN_COMMAND_CONFIG": str(piped_command.file(login.encode())),
+    }
+    return User(node.port("PLAINTEXT"))
+
+
+async def answered(aquifer, line, *dialog):
+    """Runs a command on a terminal, and types each answer after its prompt."""
+    ours, theirs = pty.openpty()
+    try:
+        async with aquifer.start(*line.split(), stdin=os.ttyname(theirs)) as running:
+            for prompt, answer in dialog:
+                await eventually(lambda prompt=prompt: prompt in running.err)
+                is_echoed = bool(termios.tcgetattr(theirs)[3] & termios.ECHO)
+                assert is_echoed == ("[y/N]" in prompt)
+                os.write(ours, f"{answer}\n".encode())
+            return await running.wait()
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
+async def test_a_password_comes_from_a_prompt_or_a_pipe(admin, piped_command):
+    aquifer, create = piped_command, f"users create carol --mechanism {SCRAM}"
+    first = ("New password", password_of("carol"))
+    ended = await answered(aquifer, create, first, ("Repeat", "other"))
+    assert (ended.code, "differ" in ended.err) == (2, True)
+    assert (await answered(aquifer, create, first, ("Repeat", first[1]))).code == 0
+    await User(admin.port, "carol", SCRAM).metadata()
+
+    piped = aquifer.file(f"{password_of('dave')}\n".encode())
+    await aquifer.out("users", "create", "dave", "--mechanism", SCRAM, stdin=piped)
+    await User(admin.port, "dave", SCRAM).metadata()
+    assert "is empty" in await aquifer.error("users", "create", "erin", code=2)
+
+
+async def test_a_delete_shows_its_acls_as_text_and_asks(admin, piped_command):
+    stored = acl("a\x1b[2J\n[/x]", "read topic t")
+    await admin.set_acls(stored)
+    line = "acls delete --all --topic t"
+    assert "pass --yes" in await piped_command.error(*line.split(), code=2)
+    declined = await answered(piped_command, line, ("Delete 1 ACL? [y/N]", "n"))
+    assert (declined.code, await admin.acls()) == (1, {stored})
+    assert r"User:a\x1b[2J\n[/x]" in declined.err
+    accepted = await answered(piped_command, line, ("[y/N]", "y"))
+    assert (accepted.code, await admin.acls()) == (0, set())
+    assert b"\x1b" not in accepted.out
+
+
+async def test_without_an_authorizer_only_acls_fail(broker, piped_command):
+    aquifer = piped_command
+    assert "unreachable" in await aquifer.error("users", "list", "--bootstrap=127.0.0.1:1")
+    aquifer.environment["AQUIFER_ADMIN_BOOTSTRAP"] = bootstrap(broker)
+    grant = "--principal=a", "--cluster", "--operation=alter"
+    for error in await asyncio.gather(
+        *(aquifer.error("acls", each, *grant) for each in ("create", "explain"))
+    ):
+        assert "no authorizer, so every client may do everything; set authorizer.class" in error
+    assert await aquifer.json("users", "list") == {"credentials": []}
+    assert await aquifer.json("quotas", "list") == {"quotas": []}
