@@ -32,7 +32,7 @@ def valid(tmp_path):
         (URL, "login.example.com/keys", "expected https://"),
         (URL, "ftp://login.example.com/keys", "expected https://"),
         (URL, "https://login.example.com:port/keys", "expected https://"),
-        (URL, "https://user:s3cret@login.example.com/keys", "without a user name"),
+        (URL, "https://user:s3cret@localhost/keys", "without a user name"),
         (URL, "file://etc/keys.json", "file:///PATH"),
         (f"{LISTENER}sasl.oauthbearer.expected.issuer", "", "allow.unverified.issuer=true"),
         ("sasl.oauthbearer.expected.audience", "", "allow.unverified.audience=true"),

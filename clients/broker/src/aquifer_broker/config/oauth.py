@@ -31,7 +31,7 @@ class KeySource:
         trust: The `ssl.truststore.*` options of the JAAS line, by which Kafka verifies the provider.
     """
 
-    url: Annotated[str, JWKS_URL]
+    url: str
     refresh_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.refresh.ms"]
     backoff_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"]
     backoff_max_ms: Annotated[int, "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"]
@@ -93,7 +93,7 @@ def parse_oauth(
             raise _missing(key, f"set it to the {claim} of the tokens, or set {waiver}=true")
     trust = tuple((name, jaas[name]) for name in TRUST_OPTIONS if name in jaas)
     return OAuthSettings(
-        keys=KeySource(trust=trust, **fields_from(KeySource, values)),
+        keys=KeySource(url=values[JWKS_URL], trust=trust, **fields_from(KeySource, values)),
         **fields_from(OAuthSettings, values),
     )
 
