@@ -34,6 +34,7 @@ JAAS = "listener.name.plaintext.plain.sasl.jaas.config"
         ("sasl.jaas.config", "s3cret"),
         ("listener.name.plaintext.plain.sasl.server.callback.handler.class", "x"),
         ("listener.name.plaintext.plain.connections.max.reauth.ms", "-1"),
+        ("listener.name.plaintext.plain.sasl.login.callback.handler.class", "x"),
         ("plain.connections.max.reauth.ms", "1"),
         ("listener.name.typo.ssl.client.auth", "required"),
         ("ssl.cipher.suites", "TLS_AES_256_GCM_SHA384"),

@@ -97,7 +97,7 @@ HANDLERS: Final = (
 """The classes whose work the broker does. As in Kafka, the key needs the mechanism's prefix."""
 
 LOGIN_KEYS: Final = (
-    r"sasl\.login\.(callback\.handler\.class|(connect|read|refresh|retry)\.[a-z.]+)"
+    r"oauthbearer\.sasl\.login\.callback\.handler\.class|sasl\.login\.(connect|read|refresh|retry)\.[a-z.]+"
     r"|sasl\.oauthbearer\.(token\.endpoint\.url|scope|header\.urlencode|jwt\.retriever\.class"
     r"|(assertion|client\.credentials)\.[a-z.]+)"
 )
