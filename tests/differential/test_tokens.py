@@ -2,12 +2,11 @@
 
 import json
 import time
-from dataclasses import replace
 
 import pytest
-from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from aquifer_standalone.ports import hold_ports
+from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.supervisor import Supervisor
+from fixtures.apache_kafka.secured import KafkaWithListeners
 from fixtures.clients.bearer_login import (
     ACCEPTED,
     CLOSED,
@@ -22,31 +21,6 @@ from fixtures.clients.bearer_login import (
 from fixtures.clients.tokens import SigningKey
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
-
-LISTENERS = ("SAMPLES", "PROVIDER")
-
-
-class KafkaWithTokens(KafkaCluster):
-    """Adds the SASL listeners."""
-
-    def __init__(self, settings, root):
-        super().__init__(settings, root)
-        self.added = dict(zip(LISTENERS, hold_ports(2), strict=True))
-
-    def port(self, listener):
-        return self.added[listener].number
-
-    def properties(self, broker_id):
-        values = super().properties(broker_id)
-        added = (f"{name}://127.0.0.1:{self.port(name)}" for name in LISTENERS)
-        listeners = ",".join([values["listeners"], *added])
-        return values | {"listeners": listeners, "advertised.listeners": listeners}
-
-    def specs(self, depends_on=()):
-        return [
-            replace(each, ports=(*each.ports, *self.added.values()))
-            for each in super().specs(depends_on)
-        ]
 
 
 async def sessions(port, provider):
@@ -87,8 +61,10 @@ async def test_verdicts_match_apache_kafka(
         f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={file.as_uri()},{provider.jwks_url}"
     )
     jvm = ("-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", allowed)
-    kafka = KafkaWithTokens(
-        KafkaSettings(installation=kafka_installation, properties=shared, jvm=jvm), tmp_path
+    kafka = KafkaWithListeners(
+        KafkaSettings(installation=kafka_installation, properties=shared, jvm=jvm),
+        tmp_path,
+        ("SAMPLES", "PROVIDER"),
     )
     node = await start_broker(**shared, listeners="SAMPLES://127.0.0.1:0,PROVIDER://127.0.0.1:0")
 

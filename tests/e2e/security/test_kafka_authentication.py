@@ -4,7 +4,7 @@ import asyncio
 import ssl
 
 import pytest
-from aquifer_broker.config.security_keys import AUTHORIZER, MECHANISMS
+from aquifer_broker.config.security_keys import AUTHORIZER
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.mechanisms import log_in
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
@@ -27,6 +27,7 @@ from fixtures.tls_authority import Authority, TlsFolder
 from kio.schema.errors import ErrorCode
 from structlog.testing import capture_logs
 
+MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN")
 CLOSED = (EOFError, OSError)
 
 
