@@ -50,6 +50,7 @@ from bench.pauses import measure as measure_pauses
 from bench.replica import PARTS as REPLICA_PARTS
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
+from bench.sign_in import measure as measure_sign_in
 from bench.storage import measure as measure_storage
 from bench.stores import PARTS as STORE_PARTS
 from bench.tracing import measure as measure_tracing
@@ -63,6 +64,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "e2e": {"": measure_e2e},
     "audit": {"": measure_audit},
     "authorization": {"": measure_authorization},
+    "sign_in": {"": measure_sign_in},
     "compaction": {"": measure_compaction},
     "console": {"": measure_console},
     "storage": {"": measure_storage},
