@@ -30,8 +30,8 @@ from aquifer_admin.kafka.resets import (
     partitions_to_reset,
     plan_reset,
 )
-from aquifer_admin.output.documents import Document
 from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import command

@@ -162,6 +162,7 @@ async def _of_replica(
             *broker_findings(health.brokers),
             *await clock_findings(session, serving),
             *replica_findings(health.unhealthy),
+            *await sign_in_findings(session, health.brokers),
             *replica.findings,
         ]
     )

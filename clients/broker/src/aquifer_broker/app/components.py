@@ -68,8 +68,9 @@ async def start_components(
         remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
         remote_log = remote.tiering.remote_log
+    if served := replica or (remote.tiering if remote else None):
         name = f"broker {base.config.node_id}"
-        remote.tiering.broker_logs.sign_in_findings = lambda: security.findings(name)
+        served.broker_logs.sign_in_findings = lambda: security.findings(name)
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,
@@ -133,6 +134,6 @@ async def start_components(
         departure=departure,
         withdrawal=withdrawal,
         metadata_topic=remote.metadata_topic if remote else None,
-        broker_log_address=remote.tiering.broker_log_address if remote else "",
+        broker_log_address=served.broker_log_address if served else "",
         read_replica=replica,
     )

@@ -14,7 +14,6 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.parts import Foundation
@@ -22,12 +21,14 @@ from aquifer_broker.cluster.id_claim import acquire_id
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
-from aquifer_broker.config.suite_tls import server_settings
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.read_replica.clients import ReplicaClient, SourceClient
 from aquifer_broker.read_replica.partitions import SourcePartitions
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.read_replica.topics import SourceTopicsFollower
+from aquifer_broker.tiering.copy.broker_log_server import BrokerLogServer
+from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
+from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.assembly import RemoteReading
@@ -40,6 +41,8 @@ class ReadReplica:
     source_cluster_id: str
     remote_log: RemoteLog
     topics: SourceTopicsFollower
+    broker_logs: BrokerLogs
+    broker_log_address: str
 
     async def follow_topics(self, running: AsyncExitStack) -> None:
         """Call once the broker is registered. It has the source's topics on return, unless the source is unavailable."""
@@ -97,9 +100,9 @@ async def start_read_replica(
     running.push_async_callback(partitions.close)
     await enter(partitions.loop)
     base.partitions.catch_up_copies = partitions.catch_up
-    # No manager calls a replica, but probes check the health of this port.
-    settings = server_settings(config.values, config.values["aquifer.broker.log.service.listener"])
-    await enter(GrpcServer(settings, name="broker log", is_process_ready=base.is_ready))
+    # It offers no log to copy, but answers probes and `aquifer status`.
+    logs = BrokerLogs(lambda _: None, storage)
+    server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))
     topics = SourceTopicsFollower(
         cluster_id=cluster_id,
         pattern=config.values[REPLICA_TOPICS],
@@ -107,7 +110,7 @@ async def start_read_replica(
         source=source,
         own=own,
     )
-    return ReadReplica(cluster_id, reading.remote_log(None), topics)
+    return ReadReplica(cluster_id, reading.remote_log(None), topics, logs, server.advertised)
 
 
 async def _bind(config: BrokerConfig, source: SourceClient, own: ReplicaClient) -> str:

@@ -5,24 +5,21 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Annotated
 
-from aquifer.broker.v1.broker_log_service_pb2_grpc import add_BrokerLogServiceServicer_to_server
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
-from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.identity_guard import IdentityGuard
-from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.suite_tls import client_settings, server_settings
+from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.copy.broker_log_server import BrokerLogServer
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.copy.log_usage import LogUsages
@@ -43,8 +40,6 @@ from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 class TieringSettings:
     """The broker's settings for BrokerLogService and remote reads."""
 
-    listener: Annotated[str, "aquifer.broker.log.service.listener"]
-    advertised: Annotated[str | None, "aquifer.broker.log.service.advertised"]
     max_reads: Annotated[int, "remote.log.reader.max.pending.tasks"]
     max_loop_delay_ms: Annotated[int, "aquifer.remote.fetch.max.loop.delay.ms"]
     copy_bytes_per_s: Annotated[int, "remote.log.manager.copy.max.bytes.per.second"]
@@ -110,7 +105,7 @@ class TieringComponents:
         self._is_broker_ready = is_broker_ready
         self.backpressure: ReadBackpressure | None = None
         self._running = AsyncExitStack()
-        self._server: GrpcServer | None = None
+        self._server: BrokerLogServer | None = None
         self._announcer: Announcer | None = None
         self._reading: RemoteReading | None = None
 
@@ -122,11 +117,8 @@ class TieringComponents:
     @property
     def broker_log_address(self) -> str:
         """`host:port` as the manager reaches BrokerLogService."""
-        if self._settings.advertised:
-            return self._settings.advertised
-        host, _, port = self._settings.listener.rpartition(":")
-        bound = self._server.port if self._server is not None else int(port)
-        return f"{host}:{bound}"
+        assert self._server is not None
+        return self._server.advertised
 
     def reconfigure(self, config: BrokerConfig) -> None:
         """Applies the dynamic settings: the rate limits of copies and remote reads."""
@@ -180,7 +172,9 @@ class TieringComponents:
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(subscription_loop(metadata, self._tiered_partitions))
         self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
-        self._server = await starting.enter_async_context(self._broker_log_server())
+        servicer = BrokerLogServicer(self.broker_logs, self.log_usages, self._led)
+        self._server = BrokerLogServer(self._config, servicer, self._is_broker_ready)
+        await starting.enter_async_context(self._server)
         announcer = self._announcer = Announcer(
             manager,
             broker_log_address=lambda: self.broker_log_address,
@@ -217,18 +211,6 @@ class TieringComponents:
         )
         await starting.enter_async_context(self.backpressure.loop)
         return self.backpressure
-
-    def _broker_log_server(self) -> GrpcServer:
-        settings = server_settings(self._config.values, self._settings.listener)
-        guard = IdentityGuard("broker", ClusterIdentity.current() or ClusterIdentity())
-        server = GrpcServer(
-            settings, name="broker log", is_process_ready=self._is_broker_ready, guard=guard
-        )
-        server.add(
-            add_BrokerLogServiceServicer_to_server,
-            BrokerLogServicer(self.broker_logs, self.log_usages, self._led),
-        )
-        return server
 
     def announce_rolled(self, topic_id_partition: TopicIdPartition) -> None:
         """Has the manager look for segments to copy now."""
