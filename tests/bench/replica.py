@@ -1,12 +1,14 @@
 """A read replica of Apache Kafka with the plugin, on a distant store.
 
-`cold` compares it with the peer, and with its source. `many` starts a replica of 10,000 partitions. AQUIFER_BENCH_ROUNDS sets the rounds.
+`cold` compares it with the peer. `many` starts a replica of 10,000 partitions. AQUIFER_BENCH_ROUNDS sets the rounds.
 """
 
 import asyncio
 import os
+import signal
 import tempfile
 import time
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
+from aquifer_standalone.kafka.cluster import name_of
 from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
 from aquifer_standalone.stack import Stack, StackSettings
 from bench import load
@@ -23,7 +26,6 @@ from bench.kafka.plugin import running_sides
 from bench.kafka.rounds import tiered
 from bench.replication import _scaled as scaled
 from bench.rounds import round_count, round_ratios, with_range
-from bench.tiered_topics import restart
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from fixtures.polling import eventually
@@ -32,6 +34,8 @@ from fixtures.stack.read_replica import LATEST, Served
 MIB, GIB = 1 << 20, 1 << 30
 _PARTITIONS = 64
 _SEGMENT_BYTES = 6 * MIB
+_RESUME_S = 5
+"""Kafka fences a broker that was paused, until its next heartbeat."""
 _TOPICS, _PARTITIONS_A_TOPIC = 100, 100
 
 
@@ -58,7 +62,6 @@ async def cold():
 
 _RATIOS = (
     ("cold_64p_over_peer", "cold_64p_mb_s", "peer_cold_64p_mb_s"),
-    ("cold_64p_over_source", "cold_64p_mb_s", "kafka_cold_64p_mb_s"),
     ("cpu_over_peer", "cpu_s_per_gib", "peer_cpu_s_per_gib"),
 )
 
@@ -82,31 +85,46 @@ async def _round(suite, sides, replica, relay, name, *, partitions=_PARTITIONS, 
     await eventually(is_listed)
     await asyncio.to_thread(os.sync)
     relay.use(FAR)
-    ours = [each for each in source.processes if not each.spec.name.startswith("kafka")]
+    ours = [each for each in source.processes if each is not _jvm(source)]
     ours += map(suite.supervisor.child, ("manager", "replica-metadata", "replica-1"))
-    served = replace(source, name="", bootstrap=replica.bootstrap, processes=ours)
-    for side in (served, *sides[::-1]):
-        if side is source:
-            await restart(suite, "storage")  # whose cache has what the replica has read
-        until = ends[side.name or source.name]
-        before = side.cpu_s(), relay.counts()[1], _sent_bytes(source)
-        rate = await asyncio.to_thread(load.consume, side.bootstrap, name, until)
-        after = side.cpu_s(), relay.counts()[1], _sent_bytes(source)
-        size_bytes = sum(until.values()) * load.RECORD_BYTES
-        cpu_s, downloaded, sent = ((b - a) / size_bytes for a, b in zip(before, after, strict=True))
-        prefix = side.name and f"{side.name}_"
-        found[f"{prefix}cold_64p_mb_s"] = rate
-        found[f"{prefix}cpu_s_per_gib"] = cpu_s * GIB
-        found[f"{prefix}downloaded_over_consumed"] = downloaded
-        found[f"{prefix}source_written_over_consumed"] = sent
+    served = replace(source, bootstrap=replica.bootstrap, processes=ours)
+    with ExitStack() as paused:
+        # The source can then serve no byte, and no idle JVM's tasks compete with the side that is measured.
+        paused.enter_context(_paused(source))
+        for peer in sides[1:]:
+            found |= await _consume(peer, relay, name, ends[peer.name], "peer_")
+            paused.enter_context(_paused(peer))
+        found |= await _consume(served, relay, name, ends[source.name], "")
     for side in sides:
         await asyncio.to_thread(load.delete_topic, side.bootstrap, name)
+    await asyncio.sleep(_RESUME_S)
     return found
 
 
-def _sent_bytes(source):
-    """All that Kafka's process has written, to sockets and files."""
-    return psutil.Process(source.processes[-1].pid).io_counters().write_chars
+async def _consume(side, relay, topic, until, prefix):
+    before = side.cpu_s(), relay.counts()[1]
+    rate = await asyncio.to_thread(load.consume, side.bootstrap, topic, until)
+    after = side.cpu_s(), relay.counts()[1]
+    size_bytes = sum(until.values()) * load.RECORD_BYTES
+    cpu_s, downloaded = ((b - a) / size_bytes for a, b in zip(before, after, strict=True))
+    return {
+        f"{prefix}cold_64p_mb_s": rate,
+        f"{prefix}cpu_s_per_gib": cpu_s * GIB,
+        f"{prefix}downloaded_over_consumed": downloaded,
+    }
+
+
+def _jvm(side):
+    return next(each for each in side.processes if each.spec.name == name_of(1))
+
+
+@contextmanager
+def _paused(side):
+    _jvm(side).signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        _jvm(side).signal(signal.SIGCONT)
 
 
 async def many():

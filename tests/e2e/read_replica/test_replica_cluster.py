@@ -13,6 +13,7 @@ from aquifer_standalone.stack import STATELESS
 from confluent_kafka import KafkaError, KafkaException
 from fixtures.apache_kafka.differential import Probe, new_topic
 from fixtures.broker.logs import client_batch
+from fixtures.clients.bearer_login import ACCEPTED, oauth_properties, verdict
 from fixtures.clients.kafka_traffic import (
     Puller,
     Record,
@@ -20,6 +21,8 @@ from fixtures.clients.kafka_traffic import (
     produce,
     records_of,
 )
+from fixtures.clients.tokens import SigningKey, key_set
+from fixtures.http_stub import http_stub
 from fixtures.polling import eventually
 from fixtures.stack.console import running_console
 from fixtures.stack.read_replica import (
@@ -28,6 +31,7 @@ from fixtures.stack.read_replica import (
     Served,
     assert_same_as_source,
     command_of,
+    running_replica,
     start_replica,
 )
 from fixtures.stack.replica_source import SourceTopic
@@ -217,6 +221,21 @@ async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
             assert await topic.copy.offset(LATEST) == 200
         await visitor.until(f"/topics/{topic.topic}", "Everything is up")
     assert (await command.json("groups", "describe", "kept"))["lag"] == 193
+
+
+async def test_a_replica_takes_tokens_and_status_reports_its_provider(suite):
+    key, answers = SigningKey("ES256"), [(503, "")]
+    with http_stub(lambda _: answers[-1]) as (url, _):
+        properties = oauth_properties(f"{url}/keys")
+        async with running_replica(suite, name="tokens", broker=properties) as replica:
+            status = (await command_of(replica).run("status", "--json")).document
+            assert "provider_unreachable" in [each["code"] for each in status["findings"]]
+            answers.append((200, key_set(key)))
+
+            async def is_accepted():
+                return await verdict(Served(replica.bootstrap, "").port, key.sign()) == ACCEPTED
+
+            await eventually(is_accepted, SETTLE_S, 0.5)
 
 
 async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, replica):
