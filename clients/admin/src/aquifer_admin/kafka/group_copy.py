@@ -123,7 +123,7 @@ async def _same_partitions(
 
 def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
     where, new = f"{change.topic}-{change.partition}", change.new_offset
-    choose = "choose its offsets with `aquifer groups reset` at the source"
+    choose = "choose its offsets with `aquifer groups reset GROUP` at the source"
     if new < change.log_start_offset:
         raise InvalidRequestError(
             f"the source has deleted offsets {new} to {change.log_start_offset - 1} of {where}, which the group has not read; {choose}"
