@@ -115,7 +115,7 @@ readReplica:
   of: ""
   # A regular expression for whole topic names.
   topics: ".*"
-  # The source's services, as host:port.
+  # The source's services, as host:port. List every pod of the manager, with commas.
   metadata: ""
   storage: ""
   manager: ""

@@ -16,6 +16,7 @@ from fixtures.deployment.helm import (
     HOST_ANNOTATION,
     LocalKubelet,
     pods,
+    pods_of,
     render,
     secret_data,
 )
@@ -93,6 +94,9 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
         await succeed(("env", *(f"{key}={value}" for key, value in job.env.items()), *job.argv))
 
         def address(name):
+            if name == "manager":  # each knows only the partitions of its own brokers
+                managers = pods_of(manifests, name)
+                return ",".join(network.addresses[f"{e.name}:{PORTS[name]}"] for e in managers)
             return network.addresses[f"aquifer-{name}.{DOMAIN}:{PORTS[name]}"]
 
         async with Supervisor(map(kubelet.process, pods(manifests)), data_dir=tmp_path) as running:

@@ -130,10 +130,12 @@ async def test_transactions_leader_changes_an_unclean_election_and_expiry(source
 
     await topic.reorder(3)
     await source.start(2)
-    refused = await command_of(source.replica).run(
+    copied = await command_of(source.replica).run(
         "groups", "copy", "misled", "--to", topic.bootstrap
     )
-    assert (refused.code, "has given up" in refused.err) == (1, True), refused
+    # A broker node that is elected first takes over what is tiered, and so gives none of it up.
+    is_given_up = resumed < last.next_offset
+    assert (copied.code, "has given up" in copied.err) == (int(is_given_up), is_given_up), copied
     await topic.delete_records(5)
     assert (await assert_same_as_source(topic, copy, 5)).start == 5
     assert (await copy.fetch(4)).error_code is ErrorCode.offset_out_of_range

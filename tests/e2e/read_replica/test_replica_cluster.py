@@ -173,27 +173,6 @@ async def test_a_consumer_waits_beyond_the_end_and_outlasts_its_broker(suite, to
             assert await asyncio.to_thread(consumer.pull, 250) == topic.records[190:] + more
 
 
-async def test_compaction_at_the_source_is_followed(suite, replica):
-    topic = await SourceTopic(suite.bootstrap, replica).create(
-        diskless_enable="true",
-        diskless_mode="coordinator",
-        cleanup_policy="compact",
-        min_cleanable_dirty_ratio="0.01",
-        **SEGMENTS,
-    )
-    now_ms = time.time_ns() // 1_000_000
-    for value in (b"old", b"new"):
-        await add(
-            topic, [Record(key=b"%d" % key, value=value, timestamp_ms=now_ms) for key in range(20)]
-        )
-        assert value in await topic.copy.values(range(await topic.copy.offset(LATEST)))
-
-    async def is_compacted():
-        return await topic.copy.values(range(40)) == await topic.values(range(40)) == [b"new"] * 20
-
-    await eventually(is_compacted, SETTLE_S, 0.5)
-
-
 async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     suite, topic, replica
 ):
@@ -246,3 +225,24 @@ async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, rep
     with pytest.raises(ProcessFailedError, match=f"name one of {source_id}"):
         await asyncio.to_thread(suite.run, wrong.start())
     await asyncio.to_thread(suite.run, wrong.stop())
+
+
+async def test_compaction_at_the_source_is_followed(suite, replica):
+    topic = await SourceTopic(suite.bootstrap, replica).create(
+        diskless_enable="true",
+        diskless_mode="coordinator",
+        cleanup_policy="compact",
+        min_cleanable_dirty_ratio="0.01",
+        **SEGMENTS,
+    )
+    now_ms = time.time_ns() // 1_000_000
+    for value in (b"old", b"new"):
+        await add(
+            topic, [Record(key=b"%d" % key, value=value, timestamp_ms=now_ms) for key in range(20)]
+        )
+        assert value in await topic.copy.values(range(await topic.copy.offset(LATEST)))
+
+    async def is_compacted():
+        return await topic.copy.values(range(40)) == await topic.values(range(40)) == [b"new"] * 20
+
+    await eventually(is_compacted, SETTLE_S, 0.5)
