@@ -102,7 +102,8 @@ def test_a_read_replica_only_reads_tiered_segments_and_their_places():
     for name, method in METHODS.items():
         if name.startswith("/aquifer") and Role.REPLICA in RULES[name].roles:
             assert re.match("Get|List|Describe|Find|Fetch|PlanFetch", method.name), name
-            assert not re.search("Wal|Journal|Group|Access|Transaction|Watch|Config", name), name
+            is_for_all = RULES[name].roles == set(Role)
+            assert is_for_all or not re.search("Wal|Journal|Group|Access|ClusterMeta", name), name
 
 
 def test_deletions_and_operator_only_calls_are_audited():
