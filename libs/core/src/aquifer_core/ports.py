@@ -138,10 +138,11 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """Describe a segment from its manifest.
+        """Describe a segment from its manifest, after seeing its data objects in the store.
 
         Raises:
-            RemoteResourceNotFoundError: the segment, or its log, is not in the store.
+            RemoteResourceNotFoundError: the segment, or one of its objects, is not in the store.
+            CorruptDataError: the manifest is corrupt, or an object does not have the size that it states.
         """
 
     @abstractmethod
@@ -154,7 +155,7 @@ class RemoteStorageManager(ABC):
 
     @abstractmethod
     def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
-        """Segments found by listing the store, from manifests alone. `prefix` narrows the object keys."""
+        """Segments found by listing the store, also those with `missing_keys`. `prefix` narrows the object keys."""
 
     @abstractmethod
     async def close(self) -> None:

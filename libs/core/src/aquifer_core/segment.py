@@ -248,6 +248,7 @@ class StoredSegment:
         sha256: part name -> hex digest of its original bytes.
         writer_version: version of the writer.
         custom_metadata: returned by the copy and needed to rebuild metadata; not set in `metadata`.
+        missing_keys: in a listing, the data objects that are absent or have another size.
     """
 
     metadata: RemoteLogSegmentMetadata
@@ -260,6 +261,7 @@ class StoredSegment:
     sha256: Mapping[str, str]
     writer_version: str
     custom_metadata: bytes | None = None
+    missing_keys: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

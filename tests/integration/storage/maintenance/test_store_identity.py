@@ -340,15 +340,19 @@ async def test_deletions_that_kafka_gave_up_are_finished(services):
     assert await state(foreign) is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
 
 
-async def test_the_sweep_keeps_a_live_segment_that_lost_its_manifest(
+async def test_the_sweep_keeps_data_without_a_manifest_that_may_be_the_only_copy(
     services, metadata_channel, tmp_path
 ):
     async with services.storage() as storage:
         live = await services.tier(storage)
-        await copied(storage, builders.segment())
+        where = live.topic_id_partition
+        await copied(storage, builders.segment(partition=where, start_offset=live.start_offset))
+        later = builders.segment(partition=where, start_offset=live.end_offset + 1)
+        kept = [live, await copied(storage, later), await copied(storage, builders.segment())]
     for manifest in services.files(".manifest"):
         manifest.unlink()
     store, view = FilesystemObjectStore(tmp_path / "store"), GrpcMetadataView(metadata_channel)
     await LeftoverSweeper(store, store, ObjectKeys(), older_than_s=-60, metadata=view).sweep()
     await store.close()
-    assert services.files(".log") == [tmp_path / "store" / ObjectKeys().of(live).log]
+    logs = {tmp_path / "store" / ObjectKeys().of(each).log for each in kept}
+    assert set(services.files(".log")) == logs

@@ -117,3 +117,23 @@ async def test_missing_or_corrupt_small_segment_is_reported(
     await files.delete([key])
     with pytest.raises(RemoteResourceNotFoundError):
         await joined(storage.fetch_log_segment(metadata, 0))
+
+
+@pytest.mark.parametrize("part", ["log", "indexes"])
+@pytest.mark.parametrize("error", [RemoteResourceNotFoundError, CorruptSegmentError])
+async def test_a_manifest_is_no_proof_of_its_data(
+    storage: RemoteStorage, files: FilesystemObjectStore, part: str, error: type[Exception]
+) -> None:
+    small = await copied(storage, builders.segment(size_bytes=SMALL))
+    large = await copied(storage, builders.segment(size_bytes=LARGE))
+    [key] = [
+        each for each in (await storage.describe_segment(large)).object_keys if part in each[-7:]
+    ]
+    await (files.put(key, b"short") if error is CorruptSegmentError else files.delete([key]))
+
+    with pytest.raises(error):
+        await storage.describe_segment(large)
+    listed = {
+        each.metadata.segment_id: each.missing_keys async for each in storage.list_stored_segments()
+    }
+    assert listed == {small.segment_id: (), large.segment_id: (key,)}

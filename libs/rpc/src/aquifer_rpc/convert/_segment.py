@@ -179,6 +179,7 @@ def stored_segment_to_pb(stored: StoredSegment) -> pb.StoredSegment:
         sha256=stored.sha256,
         writer_version=stored.writer_version,
         custom_metadata=stored.custom_metadata,
+        missing_keys=stored.missing_keys,
     )
 
 
@@ -199,5 +200,6 @@ def stored_segment_from_pb(message: pb.StoredSegment, field: str = "segment") ->
         key_id=message.key_id if message.HasField("key_id") else None,
         sha256=dict(message.sha256),
         writer_version=message.writer_version,
+        missing_keys=tuple(message.missing_keys),
         custom_metadata=message.custom_metadata if message.HasField("custom_metadata") else None,
     )

@@ -10,9 +10,10 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_core.errors import AquiferError, ConcurrentUpdateError
+from aquifer_core.errors import AquiferError, ConcurrentUpdateError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -131,6 +132,31 @@ class GrpcMetadataView:
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         events = (await call_unary(self._log.GetSegmentHistory, request)).events
         return bool(events) and events[-1].to_state == _LIVE
+
+    async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
+        """Its end is unknown, so every later offset of the partition counts."""
+        history = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
+        if (await call_unary(self._log.GetSegmentHistory, history)).events:
+            return False
+        where = convert.tip_to_pb(segment_id.topic_id_partition)
+        try:
+            pages = call_stream(
+                self._log.ListRemoteLogSegments,
+                log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=where),
+                deadline_s=_LISTING_DEADLINE_S,
+            )
+            held = [
+                range(each.start_offset, each.end_offset + 1)
+                async for page in pages
+                for each in page.segments
+                if each.state == _LIVE
+            ]
+            request = log_pb.GetEarliestLogOffsetRequest(topic_id_partition=where)
+            held.append(range((await call_unary(self._log.GetEarliestLogOffset, request)).offset))
+        except RemoteResourceNotFoundError:
+            return False  # the partition's deletion has finished
+        end_offset = max(start_offset + 1, *(each.stop for each in held))
+        return bool(without([range(start_offset, end_offset)], held))
 
 
 def _binding(response: pb.GetStoreBindingResponse) -> StoreBinding | None:

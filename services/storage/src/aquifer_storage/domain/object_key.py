@@ -70,6 +70,11 @@ class ObjectKeys:
             KafkaUuid.parse(name.removesuffix(LOG_SUFFIX)[-_ID_LENGTH:]),
         )
 
+    @staticmethod
+    def start_offset_of(keys: SegmentKeys) -> int:
+        """Return the start offset of the segment that `of` made these keys for."""
+        return int(keys.log.rpartition("/")[2].partition("-")[0])
+
     def is_log(self, key: str) -> bool:
         """Whether a key has the form of a log's key. Other plugins use the same form."""
         return key.startswith(self.prefix) and bool(_LOG.fullmatch(key, len(self.prefix)))

@@ -6,7 +6,6 @@ from contextlib import aclosing
 from functools import partial
 
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
     CopyResult,
@@ -265,15 +264,12 @@ class RemoteStorage(RemoteStorageManager):
         """Read a segment's manifest, bypassing the cache: another process may have rewrapped or deleted it.
 
         Raises:
-            RemoteResourceNotFoundError: the manifest or the log is not in the store.
+            RemoteResourceNotFoundError: the manifest or a data object is not in the store.
+            CorruptSegmentError: the manifest is corrupt, or a data object has another size.
         """
         self._manifests.forget(metadata)
         stored = await self._manifests.get(metadata)
-        if await self._objects.size_bytes(stored.keys.log) is None:
-            raise RemoteResourceNotFoundError(
-                f"segment {metadata.segment_id} has a manifest, but its log is not in the store",
-                metadata={"segmentId": str(metadata.segment_id.id)},
-            )
+        await self._manifests.require_data(stored)
         return stored.stored_segment()
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
@@ -281,7 +277,7 @@ class RemoteStorage(RemoteStorageManager):
         return self._verifier.verify(metadata)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
-        """Segments found by listing the store, from manifests alone."""
+        """Segments found by listing the store, with the data objects that each lacks."""
         async with aclosing(self._manifests.list(prefix)) as found:
             async for stored in found:
                 yield stored.stored_segment()

@@ -368,6 +368,7 @@ class StoredSegment(_message.Message):
     SHA256_FIELD_NUMBER: _builtins.int
     WRITER_VERSION_FIELD_NUMBER: _builtins.int
     CUSTOM_METADATA_FIELD_NUMBER: _builtins.int
+    MISSING_KEYS_FIELD_NUMBER: _builtins.int
     stored_bytes: _builtins.int
     """Total size of the stored objects."""
     original_bytes: _builtins.int
@@ -394,6 +395,10 @@ class StoredSegment(_message.Message):
     def sha256(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Part name to hex SHA-256 of its original bytes."""
 
+    @_builtins.property
+    def missing_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """In a listing, the data objects that are absent or do not have the manifest's size. Such a segment cannot be read."""
+
     def __init__(
         self,
         *,
@@ -407,10 +412,11 @@ class StoredSegment(_message.Message):
         sha256: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         writer_version: _builtins.str = ...,
         custom_metadata: _builtins.bytes | None = ...,
+        missing_keys: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "_key_id", b"_key_id", "custom_metadata", b"custom_metadata", "key_id", b"key_id", "metadata", b"metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "_key_id", b"_key_id", "chunk_count", b"chunk_count", "codec", b"codec", "custom_metadata", b"custom_metadata", "key_id", b"key_id", "metadata", b"metadata", "object_keys", b"object_keys", "original_bytes", b"original_bytes", "sha256", b"sha256", "stored_bytes", b"stored_bytes", "writer_version", b"writer_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata", "_key_id", b"_key_id", "chunk_count", b"chunk_count", "codec", b"codec", "custom_metadata", b"custom_metadata", "key_id", b"key_id", "metadata", b"metadata", "missing_keys", b"missing_keys", "object_keys", b"object_keys", "original_bytes", b"original_bytes", "sha256", b"sha256", "stored_bytes", b"stored_bytes", "writer_version", b"writer_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__custom_metadata: _TypeAlias = _typing.Literal["custom_metadata"]  # noqa: Y015
     _WhichOneofArgType__custom_metadata: _TypeAlias = _typing.Literal["_custom_metadata", b"_custom_metadata"]  # noqa: Y015

@@ -193,10 +193,11 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DescribeSegment(self, request, context):
-        """Returns a segment's manifest.
+        """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
         Errors:
-        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or one of its objects, is not in the store.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt, or an object has another size.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -214,7 +215,7 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListStoredSegments(self, request, context):
-        """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
+        """Lists the segments that the store holds, with the data objects that each lacks, in the order of their keys. For scrubbing and recovery.
 
         Errors: only the common ones.
         """

@@ -94,10 +94,11 @@ class RemoteStorageServiceStub:
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
     DescribeSegment: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DescribeSegmentRequest, _remote_storage_service_pb2.DescribeSegmentResponse]
-    """Returns a segment's manifest.
+    """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
     Errors:
-    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or one of its objects, is not in the store.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt, or an object has another size.
     """
     VerifySegment: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.VerifySegmentRequest, _remote_storage_service_pb2.VerifySegmentResponse]
     """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
@@ -107,7 +108,7 @@ class RemoteStorageServiceStub:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     """
     ListStoredSegments: _grpc.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListStoredSegmentsRequest, _remote_storage_service_pb2.ListStoredSegmentsResponse]
-    """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
+    """Lists the segments that the store holds, with the data objects that each lacks, in the order of their keys. For scrubbing and recovery.
 
     Errors: only the common ones.
     """
@@ -216,10 +217,11 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
     DescribeSegment: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DescribeSegmentRequest, _remote_storage_service_pb2.DescribeSegmentResponse]  # type: ignore[assignment]
-    """Returns a segment's manifest.
+    """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
     Errors:
-    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or one of its objects, is not in the store.
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt, or an object has another size.
     """
     VerifySegment: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.VerifySegmentRequest, _remote_storage_service_pb2.VerifySegmentResponse]  # type: ignore[assignment]
     """Reads a whole segment and verifies every checksum. Corruption is reported as a finding, not an
@@ -229,7 +231,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment is not in the store.
     """
     ListStoredSegments: _aio.UnaryStreamMultiCallable[_remote_storage_service_pb2.ListStoredSegmentsRequest, _remote_storage_service_pb2.ListStoredSegmentsResponse]  # type: ignore[assignment]
-    """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
+    """Lists the segments that the store holds, with the data objects that each lacks, in the order of their keys. For scrubbing and recovery.
 
     Errors: only the common ones.
     """
@@ -371,10 +373,11 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.DescribeSegmentRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DescribeSegmentResponse, _abc.Awaitable[_remote_storage_service_pb2.DescribeSegmentResponse]]:
-        """Returns a segment's manifest.
+        """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
         Errors:
-        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or its log, is not in the store.
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the segment, or one of its objects, is not in the store.
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the manifest is corrupt, or an object has another size.
         """
 
     @_abc_1.abstractmethod
@@ -396,7 +399,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.ListStoredSegmentsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_remote_storage_service_pb2.ListStoredSegmentsResponse], _abc.AsyncIterator[_remote_storage_service_pb2.ListStoredSegmentsResponse]]:
-        """Lists the segments that the store holds, from manifests alone, in the order of their keys. For scrubbing and recovery.
+        """Lists the segments that the store holds, with the data objects that each lacks, in the order of their keys. For scrubbing and recovery.
 
         Errors: only the common ones.
         """

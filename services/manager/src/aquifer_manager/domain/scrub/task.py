@@ -189,7 +189,7 @@ class ScrubTask:
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
         try:
-            # Check that the manifest and the log exist before verifying.
+            # Check that the objects exist before verifying.
             await self._storage.describe_segment(segment)
             if not deep:
                 return None
@@ -201,9 +201,9 @@ class ScrubTask:
         except RemoteResourceNotFoundError:
             return TaskAction(segment=segment, action=ActionKind.MISSING, reason="NOT_IN_STORE")
         except CorruptDataError as error:
-            reason, detail = "CHECKSUM_MISMATCH manifest", error.message
+            reason = f"CHECKSUM_MISMATCH {error.metadata.get('part', 'manifest')}"
             return TaskAction(
-                segment=segment, action=ActionKind.CORRUPT, reason=reason, detail=detail
+                segment=segment, action=ActionKind.CORRUPT, reason=reason, detail=error.message
             )
         return None
 

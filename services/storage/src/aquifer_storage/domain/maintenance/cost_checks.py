@@ -57,7 +57,8 @@ COST_CHECKS: Final = (
         name="replication",
         run=partial(_is_off, Surcharge.REPLICATION, "replication to another bucket or region"),
         without="every replicated WAL file is also billed for its transfer and its copy:"
-        " unless you need them there, leave out wal/ or use a bucket in one region",
+        " that is the price of surviving a lost region, because a replica without wal/ lacks the acknowledged"
+        " records of diskless topics that are not tiered yet (docs/operate/lost-region.md)",
     ),
     Check(
         name="flat-namespace",

@@ -135,7 +135,7 @@ class LeftoverSweeper:
     async def _sweep(self, group: _Group) -> int:
         keys = group.keys
         if group.manifest_bytes is None:
-            if self._metadata and await self._metadata.is_live(self._keys.segment_id_of(keys)):
+            if await self._is_needed(keys):
                 logger.warning("manifest_missing", key=keys.manifest, kept=group.found)
                 return 0
             if not await self._is_sure(group, self._manifests.abandon(keys, SWEEP_REASON)):
@@ -147,6 +147,14 @@ class LeftoverSweeper:
             return 0
         logger.info("leftovers_swept", keys=group.found)
         return len(group.found)
+
+    async def _is_needed(self, keys: SegmentKeys) -> bool:
+        """A replica of the bucket can get a segment's data long before its manifest."""
+        segment_id, metadata = self._keys.segment_id_of(keys), self._metadata
+        return metadata is not None and (
+            await metadata.is_live(segment_id)
+            or await metadata.may_be_only_copy(segment_id, self._keys.start_offset_of(keys))
+        )
 
     async def _is_sure(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
         """Whether the manifest is only the marker of a failed copy or a sweep."""

@@ -56,3 +56,7 @@ class MetadataView(Protocol):
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         """Whether a segment is in COPY_SEGMENT_FINISHED."""
         ...
+
+    async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
+        """Whether metadata has never heard of a segment, and lacks offsets that it may hold."""
+        ...

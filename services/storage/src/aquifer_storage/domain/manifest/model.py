@@ -90,6 +90,12 @@ class Manifest:
         separate_bytes = self.bundle_bytes if self.bundle is None else 0
         return self.log.stored_bytes + separate_bytes + manifest_bytes
 
+    def data_sizes(self, keys: SegmentKeys) -> dict[str, int]:
+        """The size that each data object must have, by key."""
+        is_separate = self.bundle is None and self.bundle_bytes > 0
+        indexes = {keys.indexes: self.bundle_bytes} if is_separate else {}
+        return {keys.log: self.log.stored_bytes, **indexes}
+
     @property
     def custom_metadata(self) -> bytes | None:
         """The remote log index or its location; None if the manifest must be read anyway."""

@@ -1,8 +1,8 @@
 """Reads and writes manifests."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -30,17 +30,22 @@ _PARSED_BYTES: Final = 8 << 10
 _READS_AT_ONCE: Final = 16
 """Concurrent manifest reads in a listing: at 50 ms each, 100,000 segments take minutes, not hours."""
 
+_Listed = tuple[str, Mapping[str, int]]
+"""The key of a manifest, and the sizes of the data objects that were listed before it."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredManifest:
-    """A manifest and how large its object is."""
+    """A manifest and how large its object is. Only a listing sets `missing_keys`."""
 
     manifest: Manifest
     keys: SegmentKeys
     size_bytes: int
+    missing_keys: tuple[str, ...] = ()
 
     def stored_segment(self) -> StoredSegment:
-        return self.manifest.stored_segment(self.keys, self.size_bytes)
+        described = self.manifest.stored_segment(self.keys, self.size_bytes)
+        return replace(described, missing_keys=self.missing_keys)
 
     @property
     def memory_bytes(self) -> int:
@@ -178,6 +183,27 @@ class ManifestStore:
         """Evict a segment from the cache."""
         self._cache.forget(self._keys.of(metadata).manifest)
 
+    async def require_data(self, stored: StoredManifest) -> None:
+        """Return if the data objects exist with the manifest's sizes.
+
+        Raises:
+            RemoteResourceNotFoundError: one is missing.
+            CorruptSegmentError: one has another size.
+        """
+        segment_id = stored.manifest.metadata.segment_id
+        for key, size_bytes in stored.manifest.data_sizes(stored.keys).items():
+            part = key.rpartition(".")[2]
+            details = {"segmentId": str(segment_id.id), "part": part}
+            if (found := await self._objects.size_bytes(key)) is None:
+                raise RemoteResourceNotFoundError(
+                    f"segment {segment_id} has a manifest, but its {part} is not in the store",
+                    metadata=details,
+                )
+            if found != size_bytes:
+                raise CorruptSegmentError(
+                    f"{key} has {found} bytes, the manifest says {size_bytes}", metadata=details
+                )
+
     async def list(self, prefix: str) -> AsyncGenerator[StoredManifest, None]:
         """Yield every manifest whose key begins with a prefix, in the order of keys.
 
@@ -185,7 +211,7 @@ class ManifestStore:
             CorruptSegmentError: some manifests are corrupt; raised after yielding the others.
         """
         damaged: list[CorruptSegmentError] = []
-        reads = in_order(self._keys_of_manifests(prefix), self._read_listed, _READS_AT_ONCE)
+        reads = in_order(self._listed(prefix), self._read_listed, _READS_AT_ONCE)
         async with aclosing(reads):
             async for found in reads:
                 if isinstance(found, CorruptSegmentError):
@@ -200,19 +226,27 @@ class ManifestStore:
     async def following(self, metadata: RemoteLogSegmentMetadata) -> Manifest | None:
         """Return and cache the manifest of a segment that starts right after this one, if there is any."""
         start = self._keys.start_of(metadata.topic_id_partition, metadata.end_offset + 1)
-        for key in [key async for key in self._keys_of_manifests(start)]:
+        for key in [key async for key, _ in self._listed(start)]:
             with suppress(RemoteResourceNotFoundError):  # the marker of a failed copy
                 stored = await self._cache.get(key, partial(self.read, keys_of_manifest(key)))
                 if self._keys.of(stored.manifest.metadata) == stored.keys:
                     return stored.manifest
         return None
 
-    async def _keys_of_manifests(self, prefix: str) -> AsyncIterator[str]:
+    async def _listed(self, prefix: str) -> AsyncIterator[_Listed]:
+        """A segment's data objects sort right before its manifest."""
+        sizes: dict[str, int] = {}
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):
-            if listed.key.endswith(MANIFEST_SUFFIX) and self._keys.base_of(listed.key):
-                yield listed.key
+            if not self._keys.base_of(listed.key):
+                continue
+            if listed.key.endswith(MANIFEST_SUFFIX):
+                yield listed.key, sizes
+                sizes = {}
+            else:
+                sizes[listed.key] = listed.size_bytes
 
-    async def _read_listed(self, key: str) -> StoredManifest | CorruptSegmentError | None:
+    async def _read_listed(self, listed: _Listed) -> StoredManifest | CorruptSegmentError | None:
+        key, sizes = listed
         try:
             stored = await self.read(keys_of_manifest(key))
         except RemoteResourceNotFoundError:
@@ -220,7 +254,15 @@ class ManifestStore:
         except CorruptSegmentError as error:
             return error
         # An installation whose prefix extends ours has keys of our form.
-        return stored if self._keys.of(stored.manifest.metadata) == stored.keys else None
+        if self._keys.of(stored.manifest.metadata) != stored.keys:
+            return None
+        missing = [
+            each
+            for each, size_bytes in stored.manifest.data_sizes(stored.keys).items()
+            # A listing can skip an object that is written meanwhile, and include a later one.
+            if sizes.get(each) != size_bytes and await self._objects.size_bytes(each) != size_bytes
+        ]
+        return replace(stored, missing_keys=tuple(missing))
 
     async def close(self) -> None:
         """End the reads in progress."""
