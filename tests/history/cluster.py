@@ -78,7 +78,13 @@ class Cluster(Stack):
             outcome = await self.aquifer("status")
             status = outcome.document if outcome.out else {"down": [], "errors": [outcome.err]}
             problems = [*status["down"], *status["errors"]]
-            if outcome.code == code and mention in " ".join(problems):
+            # Earlier faults may have cost committed records, which the checker judges.
+            errors = {
+                each["code"] for each in status.get("findings", ()) if each["severity"] == "error"
+            }
+            if (0 if errors == {"log_end_fell"} else outcome.code) == code and mention in " ".join(
+                problems
+            ):
                 return
             if last_attempt:
                 self.report(violation, [f"status exits with {outcome.code}: {problems}"])

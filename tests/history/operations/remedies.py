@@ -10,7 +10,7 @@ from history.cluster import RECOVERY_S
 
 # ruff: noqa: T201
 
-_COMMAND = re.compile(r"`aquifer ([^`]+)`")
+_COMMAND = re.compile(r"`aquifer (?!trash list)([^`]+)`")
 
 
 class Operator:
@@ -23,6 +23,8 @@ class Operator:
         self._remedies = {
             "offsets_missing": self._accept_loss,
             "offsets_unreadable": self._accept_loss,
+            "log_start_rose": self._accept_loss,
+            "log_end_fell": self._accept_loss,
             "transaction_hanging": self._end_transaction,
             "defaults_disputed": self._correct_settings,
             "expiration_paused": self._confirm,

@@ -11,7 +11,7 @@ from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, PreconditionError
-from aquifer_core.health.audit import LOSSES
+from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.convert import tip_to_pb
@@ -92,8 +92,14 @@ class TopicLosses:
 
     async def accept(self) -> None:
         """Records what the audit and `damaged_files` find."""
-        audited = (await read_audit(self._session, self._topic.name)).gaps
-        gaps = [each for each in (*audited, *self._in_files) if each.partition in self._partitions]
+        audit = await read_audit(self._session, self._topic.name)
+        if any(each.code in MOVED_BOUNDS for each in audit.findings):
+            await self._session.metadata.accept_gaps(
+                topic_id=self._topic.topic_id, moved_partitions=list(self._partitions)
+            )
+        gaps = [
+            each for each in (*audit.gaps, *self._in_files) if each.partition in self._partitions
+        ]
         for start in range(0, len(gaps), _GAPS_PER_REQUEST):
             await self._session.metadata.accept_gaps(
                 topic_id=self._topic.topic_id,
@@ -107,7 +113,7 @@ class TopicLosses:
             each
             for each in (await read_audit(self._session, self._topic.name)).findings
             if not each.partitions
-            or (each.code in LOSSES and each.partitions[0][1] in self._partitions)
+            or (each.code in LOSSES | MOVED_BOUNDS and each.partitions[0][1] in self._partitions)
         ]
 
     async def _ask_leader(

@@ -23,6 +23,7 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
+from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
@@ -167,8 +168,9 @@ class BrokerNode:
         await enter(ClusterWatch(metadata, self.view, on_replaced=self._database_replaced))
         # Retention runs while logs are being opened, so the dynamic settings must already apply.
         dynamic = DynamicConfig(self.config, self.view)
+        declare = await parts.start_declarations(starting, channel)
         logs = await enter(
-            parts.log_manager(dynamic.current(), self.view.cluster_id or "", self._clock)
+            parts.log_manager(dynamic.current(), self.view.cluster_id or "", self._clock, declare)
         )
         claim = BrokerIdClaim(
             metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
@@ -394,6 +396,7 @@ class BrokerNode:
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,
+                DECLARED_STARTS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (COORDINATED_FEATURE, CONVERSION_FEATURE)

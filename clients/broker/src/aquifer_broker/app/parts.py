@@ -9,6 +9,7 @@ from functools import cache, partial
 from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
+from aquifer_rpc.known_bounds import declare_log_starts
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.app.dynamic_config import DynamicConfig
@@ -16,6 +17,7 @@ from aquifer_broker.app.listening import inter_broker_listener, peer_endpoint
 from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
+from aquifer_broker.cluster.start_declarations import StartDeclarations
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.suite_tls import client_settings
@@ -27,6 +29,7 @@ from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.resources import DeclareStarts, declare_nothing
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -67,7 +70,21 @@ class Coordinators:
     transactions: Transactions
 
 
-def log_manager(config: BrokerConfig, cluster_id: str, clock: Clock) -> LogManager:
+async def start_declarations(starting: AsyncExitStack, channel: Channel | None) -> DeclareStarts:
+    """How this broker tells the audit of the records that it deletes."""
+    if channel is None:
+        return declare_nothing
+    declarations = StartDeclarations(partial(declare_log_starts, channel))
+    await starting.enter_async_context(declarations.loop)
+    return declarations.declare
+
+
+def log_manager(
+    config: BrokerConfig,
+    cluster_id: str,
+    clock: Clock,
+    declare_starts: DeclareStarts = declare_nothing,
+) -> LogManager:
     """The manager of the configured log dirs."""
     return LogManager(
         config.log_dirs,
@@ -77,6 +94,7 @@ def log_manager(config: BrokerConfig, cluster_id: str, clock: Clock) -> LogManag
         settings=replace(config.read(LogManagerSettings), cleaner=config.read(CleanerSettings)),
         clock=clock,
         lost_log_dirs=config.lost_log_dirs,
+        declare_starts=declare_starts,
     )
 
 

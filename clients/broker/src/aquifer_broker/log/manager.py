@@ -24,7 +24,7 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.log.resources import LogResources
+from aquifer_broker.log.resources import DeclareStarts, LogResources, declare_nothing
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.tail.log import Tail
@@ -54,6 +54,7 @@ class LogManager:
         settings: LogManagerSettings | None = None,
         clock: Clock | None = None,
         lost_log_dirs: Collection[KafkaUuid] = (),
+        declare_starts: DeclareStarts = declare_nothing,
     ) -> None:
         """Nothing is touched before the context is entered.
 
@@ -61,6 +62,7 @@ class LogManager:
             log_dirs: `log.dirs`.
             lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
         """
+        self.declare_starts: Final = declare_starts
         self._clock = clock or SystemClock()
         self._default_config = default_config or LogConfig()
         self._dirs = LogDirSet(
@@ -363,6 +365,7 @@ class LogManager:
             clock=self._clock,
             on_rolled=self._maintenance.rolled,
             on_grown=self._grown,
+            declare_starts=self.declare_starts,
             recent=self._recent,
             log_dir_id=home.id,
         )

@@ -35,7 +35,11 @@ from aquifer_broker.log.recovery.loader import LogCheckpoints, load_log
 from aquifer_broker.log.recovery.remote_check import remove_check
 from aquifer_broker.log.recovery.truncation import batch_start, restart_log, truncate_log
 from aquifer_broker.log.resources import LogResources
-from aquifer_broker.log.retention.enforcement import delete_expired_segments, preview_retention
+from aquifer_broker.log.retention.enforcement import (
+    delete_expired_segments,
+    preview_retention,
+    start_after_retention,
+)
 from aquifer_broker.log.retention.policy import RetentionReason
 from aquifer_broker.log.segments.export import describe_rolled_segments, export_segment
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -400,9 +404,13 @@ class PartitionLog(Log):
         segments = self._state.segments
         if len(segments) == 1 and not segments.size_bytes:
             return 0
+        with self._guard:
+            start = start_after_retention(self._state, expiry_time_ms(self._resources.clock))
+        if start > self.log_start_offset:
+            await self._resources.declare_starts([(self.topic_id_partition, start)])
         async with self._restructuring:
             with self._guard:
-                deleted = sum(map(self._apply_retention_rule, RetentionReason))
+                deleted = sum(self._apply_retention_rule(each, start) for each in RetentionReason)
         if deleted:
             self.waiters.wake()
         return deleted
@@ -511,9 +519,9 @@ class PartitionLog(Log):
     def _epochs_changed(self) -> None:
         self._state.epochs_saved = False
 
-    def _apply_retention_rule(self, reason: RetentionReason) -> int:
+    def _apply_retention_rule(self, reason: RetentionReason, declared_start: int) -> int:
         state = self._state
-        deleted = delete_expired_segments(state, self._resources, reason)
+        deleted = delete_expired_segments(state, self._resources, reason, declared_start)
         if deleted:
             first = state.segments.first.base_offset
             state.first_local_offset = max(state.first_local_offset, first)

@@ -1,6 +1,6 @@
 """Shared dependencies of a log."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -9,6 +9,13 @@ from aquifer_core.ports import Clock
 from aquifer_broker.log.append.recent import RecentAppends
 from aquifer_broker.log.dirs.guard import StorageGuard
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
+
+DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
+"""Tells the audit that the records below these offsets are about to be deleted on purpose. It does not fail."""
+
+
+async def declare_nothing(_: object) -> None:
+    """For a broker without a metadata service."""
 
 
 def _ignore(_: object) -> None:
@@ -32,5 +39,6 @@ class LogResources:
     clock: Clock
     on_rolled: Callable[[TopicIdPartition], None] = _ignore
     on_grown: Callable[[int], None] = _ignore
+    declare_starts: DeclareStarts = declare_nothing
     recent: RecentAppends = field(default_factory=RecentAppends)
     log_dir_id: KafkaUuid = KafkaUuid.ZERO

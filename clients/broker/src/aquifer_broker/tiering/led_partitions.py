@@ -15,15 +15,16 @@ from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert.health import finding_to_pb
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.hanging import HangingTransactions
 
 _PAGE: Final = 500
 _LOADING_S: Final = 3.0
 _POLL_S: Final = 0.1
+_LATEST_EPOCHS: Final = 16
 
 
 class LedPartitions:
@@ -61,7 +62,7 @@ class LedPartitions:
         findings = list(islice(self._findings(assigned), _PAGE))
         for start in range(0, len(assigned), _PAGE):
             led = filter(None, map(self._led, assigned[start : start + _PAGE]))
-            yield pb.ListLedOffsetsResponse(partitions=[_offsets(each.log) for each in led])
+            yield pb.ListLedOffsetsResponse(partitions=[_offsets(each) for each in led])
             await asyncio.sleep(0)
         yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
 
@@ -130,8 +131,25 @@ class LedPartitions:
                 )
 
 
-def _offsets(log: Log) -> pb.LedOffsets:
+def _bounds(led: Partition) -> pb.LedBounds:
+    log, followers = led.log, led.followers.values() if isinstance(led, Replica) else ()
+    starts = [log.log_start_offset, *(each.log_start_offset for each in followers)]
+    return pb.LedBounds(
+        leader_epoch=led.leader_epoch,
+        high_watermark=log.high_watermark,
+        log_end_offset=log.log_end_offset,
+        highest_log_start_offset=max(starts) if min(starts) >= 0 else None,
+        latest_epochs=[
+            number
+            for each in log.leader_epochs.entries[-_LATEST_EPOCHS:]
+            for number in (each.epoch, each.start_offset)
+        ],
+    )
+
+
+def _offsets(led: Partition) -> pb.LedOffsets:
     """Released placeholders may have lost their WAL files, although they are still local."""
+    log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)
     has_lineage = untiered > log.log_start_offset and not log.config.is_coordinated
     epochs = log.leader_epochs.entries if has_lineage else ()
@@ -140,6 +158,7 @@ def _offsets(log: Log) -> pb.LedOffsets:
         partition=log.topic_id_partition.partition,
         log_start_offset=log.log_start_offset,
         untiered_offset=untiered,
+        bounds=_bounds(led) if led.writes_batches else None,
         lineage=[
             number
             for each in epochs

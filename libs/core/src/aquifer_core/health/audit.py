@@ -12,6 +12,8 @@ from aquifer_core.text.escaping import shell_arguments
 
 LOSSES: Final = frozenset({FindingCode.OFFSETS_MISSING, FindingCode.JOURNAL_DAMAGED})
 """The findings of `audit_offsets`."""
+MOVED_BOUNDS: Final = frozenset({FindingCode.LOG_START_ROSE, FindingCode.LOG_END_FELL})
+"""The findings of the audit of a log's bounds."""
 
 _NAMED_RANGES: Final = 5
 

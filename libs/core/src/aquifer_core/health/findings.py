@@ -44,6 +44,8 @@ class FindingCode(StrEnum):
     EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered topics delete nothing until `aquifer metadata confirm --apply`."
     OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica. Restore them, or accept the loss."
     OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader found an object missing or corrupt in the last minute. Scrub the topic."
+    LOG_START_ROSE = "log_start_rose", "error", "A log's start rose without retention or DeleteRecords. Look in the trash, or accept the loss. A warning if a rebuild has lost the reason."
+    LOG_END_FELL = "log_end_fell", "error", "A log has lost committed records at its end. Look in the trash, or accept the loss. A warning if the topic allows unclean elections."
     PARTITION_NOT_LOADED = "partition_not_loaded", "error", "A leader or home cannot load its partition. The finding has the cause."
     PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering. Start the named brokers."
     PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync. Start their brokers, or wait."

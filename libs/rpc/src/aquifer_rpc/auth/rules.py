@@ -287,6 +287,9 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.AuditService": {
         "ListStoredOffsets": Rule(_ANY),
         "AcceptGaps": Rule(_OPERATOR, audited=True),
+        "ListKnownBounds": Rule(_ANY),
+        "RecordKnownBounds": Rule(_MANAGER),
+        "DeclareLogStarts": Rule(_BROKER | _MANAGER),
     },
     "aquifer.manager.v1.AuditReportService": {"GetAuditReport": Rule(_OPERATOR | _VIEWER)},
     "aquifer.manager.v1.WalManagerService": {

@@ -26,6 +26,7 @@ from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.health import finding_from_pb
 from aquifer_rpc.errors import is_unimplemented
 
+from aquifer_manager.adapters.bounds_audit import BoundsAudit
 from aquifer_manager.domain.audit import Survey
 
 _BROKER_DEADLINE_S: Final = 8.0
@@ -42,14 +43,17 @@ class Surveyor:
         channel: Channel,
         metadata: RemoteLogMetadataManager,
         connect_broker: Callable[[str], Channel],
+        storage: Channel | None = None,
     ) -> None:
-        """`metadata` lists the segments if they are in the metadata topic."""
+        """`metadata` lists the segments if they are in the metadata topic. `storage` tells whether this is a rehearsal."""
+        self._bounds = BoundsAudit(channel, storage)
         self._channel = channel
         self._metadata = metadata
         self._connect_broker = connect_broker
 
     async def survey(self, name: str) -> Survey:
         """Of the topic with this name, or of all."""
+        known = await self._bounds.known(name)
         cluster = await self._cluster()
         topics = [each for each in cluster.snapshot.topics if name in ("", each.name)]
         findings = [] if name else list(default_findings(cluster.snapshot))
@@ -84,6 +88,8 @@ class Surveyor:
                     evidence[where] = OffsetEvidence(tiered=range(0))
                 if not number % 500:
                     await asyncio.sleep(0)
+        if known is not None:
+            findings += await self._bounds.check(name, known, cluster.snapshot, led, stored)
         return Survey(evidence, findings)
 
     async def _cluster(self) -> WatchClusterMetadataResponse:

@@ -114,6 +114,7 @@ class GrpcBrokerLogs:
             log_start_offset=log_start_offset,
             highest_remote_offset=highest_remote_offset,
             latest_epoch=latest_epoch,
+            declares_log_starts=True,
         )
         answer = await call_unary(
             self._stub.UpdateRemoteLogOffsets, request, deadline_s=self._call_timeout_s

@@ -19,7 +19,7 @@ from aquifer_manager.domain.explain.reading import ReadExplainer
 from aquifer_manager.domain.fetch.fetcher import FETCH_BACKOFF
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.expected_describes import ExpectedDescribes
-from aquifer_manager.domain.partitions.leader_log import LeaderLogs
+from aquifer_manager.domain.partitions.leader_log import DeclareStarts, LeaderLogs
 from aquifer_manager.domain.partitions.log_observer import LogObserver
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
@@ -71,6 +71,7 @@ class PartsFactory:
         clock: Clock,
         telemetry: Telemetry,
         require_store: Callable[[], Awaitable[None]] | None = None,
+        declare_starts: DeclareStarts | None = None,
     ) -> None:
         """Initialize.
 
@@ -79,6 +80,7 @@ class PartsFactory:
             metadata: configured.
             brokers: broker connections, configured here with the expected requests.
             require_store: raises if storage uses the wrong store.
+            declare_starts: tells the audit of the log starts that retention raises.
         """
         self._settings = settings
         self._storage = storage
@@ -94,7 +96,9 @@ class PartsFactory:
             minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
         )
         self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
-        self._logs = LeaderLogs(self._registry, brokers, metadata, summaries, indexes)
+        self._logs = LeaderLogs(
+            self._registry, brokers, metadata, summaries, indexes, declare_starts=declare_starts
+        )
         self._idle_partitions = IdlePartitions(
             self._registry,
             summaries,

@@ -1,9 +1,10 @@
 """The operations behind `AuditService`."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.health._bounds import KnownBounds
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 
@@ -18,11 +19,39 @@ class StoredOffsets(NamedTuple):
     journal_runs: Sequence[int]
 
 
+class StoredBounds(NamedTuple):
+    """See the message `KnownBounds`."""
+
+    topic_id: KafkaUuid
+    partition: int
+    version: int
+    known: KnownBounds
+
+
+class DeclaredStart(NamedTuple):
+    """See the message `LogStart`."""
+
+    topic_id: KafkaUuid
+    partition: int
+    offset: int
+
+
 class AuditStore(Protocol):
     """Errors are those of the matching RPCs."""
 
     def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
         """Pages of the partitions of a topic name, or of all."""
 
-    async def accept(self, topic_id: KafkaUuid, gaps: Sequence[Gap]) -> None:
-        """Records gaps as accepted."""
+    async def accept(
+        self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
+    ) -> None:
+        """Records gaps as accepted, and ends the losses in the bounds of some partitions."""
+
+    def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
+        """Pages of the partitions of a topic name, or of all."""
+
+    async def record_bounds(self, bounds: Sequence[StoredBounds]) -> Sequence[StoredBounds]:
+        """Replaces those whose version is current. Returns the partitions that have losses afterwards."""
+
+    async def declare_starts(self, starts: Sequence[DeclaredStart]) -> None:
+        """Raises the offsets up to which log starts may rise."""

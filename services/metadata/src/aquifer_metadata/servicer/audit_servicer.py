@@ -5,10 +5,12 @@ from typing import Final
 
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceServicer
+from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import tip_to_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
+from aquifer_rpc.known_bounds import bounds_from_pb, bounds_to_pb
 
-from aquifer_metadata.domain.audit import AuditStore
+from aquifer_metadata.domain.audit import AuditStore, DeclaredStart, StoredBounds
 
 _PAGE_NUMBERS: Final = 100_000
 
@@ -38,6 +40,48 @@ class AuditServicer(AuditServiceServicer):
         self, request: pb.AcceptGapsRequest, context: object
     ) -> pb.AcceptGapsResponse:
         await self._store.accept(
-            uuid_from_pb(request.topic_id, "topic_id"), list(map(gap_from_pb, request.gaps))
+            uuid_from_pb(request.topic_id, "topic_id"),
+            list(map(gap_from_pb, request.gaps)),
+            set(request.moved_partitions),
         )
         return pb.AcceptGapsResponse()
+
+    async def ListKnownBounds(
+        self, request: pb.ListKnownBoundsRequest, context: object
+    ) -> AsyncIterator[pb.ListKnownBoundsResponse]:
+        async for page in self._store.known_bounds(request.topic):
+            yield pb.ListKnownBoundsResponse(bounds=map(_to_pb, page))
+
+    async def RecordKnownBounds(
+        self, request: pb.RecordKnownBoundsRequest, context: object
+    ) -> pb.RecordKnownBoundsResponse:
+        bounds = [
+            StoredBounds(
+                uuid_from_pb(each.topic_id, "topic_id"),
+                each.partition,
+                each.version,
+                bounds_from_pb(each),
+            )
+            for each in request.bounds
+        ]
+        if len({(each.topic_id, each.partition) for each in bounds}) < len(bounds):
+            raise InvalidRequestError("a request can record the bounds of a partition only once")
+        return pb.RecordKnownBoundsResponse(
+            with_losses=map(_to_pb, await self._store.record_bounds(bounds))
+        )
+
+    async def DeclareLogStarts(
+        self, request: pb.DeclareLogStartsRequest, context: object
+    ) -> pb.DeclareLogStartsResponse:
+        starts = [
+            DeclaredStart(uuid_from_pb(each.topic_id, "topic_id"), each.partition, each.offset)
+            for each in request.starts
+        ]
+        if any(each.offset < 0 for each in starts):
+            raise InvalidRequestError("a log start offset cannot be negative")
+        await self._store.declare_starts(starts)
+        return pb.DeclareLogStartsResponse()
+
+
+def _to_pb(stored: StoredBounds) -> pb.KnownBounds:
+    return bounds_to_pb(str(stored.topic_id), stored.partition, stored.version, stored.known)

@@ -24,7 +24,7 @@ _NO_NEW_POSITION: Final = (
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
     *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
     *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster", "ReportKafka", "ClaimKafka"),
-    "ReportReadReplica",
+    *("ReportReadReplica", "RecordKnownBounds"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),
 )

@@ -27,7 +27,7 @@ _Key = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class _Deletion:
-    """A log start that was raised on the leader."""
+    """A log start that the leader raises."""
 
     partition: Replica
     leader_epoch: int
@@ -65,9 +65,17 @@ class DeleteRecordsHandler:
         }
         results = await self._delete_coordinated(offsets)
         offsets = {key: offset for key, offset in offsets.items() if key not in results}
+        admitted = await call.pace.map(self._admit, list(offsets.items()))
+        await self._services.logs.declare_starts(
+            [
+                (each.partition.topic_id_partition, each.offset)
+                for each in admitted
+                if isinstance(each, _Deletion)
+            ]
+        )
         deletions = []
-        for (name, index), offset in offsets.items():
-            deletions.append(await self._delete(name, index, offset))
+        for each in admitted:
+            deletions.append(await self._delete(each) if isinstance(each, _Deletion) else each)
             await call.pace.pause()
         for key, deletion in zip(offsets, await self._checkpointed(deletions), strict=True):
             results[key] = await _deletion_result(key[1], deletion, deadline_s)
@@ -101,6 +109,7 @@ class DeleteRecordsHandler:
             offset = log.high_watermark
         if not 0 <= offset <= log.high_watermark:
             return ErrorCode.offset_out_of_range
+        await self._services.logs.declare_starts([(hosted.topic_id_partition, offset)])
         try:
             await log.increase_log_start_offset(offset, reason="DeleteRecords")
         except UnavailableError:
@@ -124,28 +133,36 @@ class DeleteRecordsHandler:
         holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
         return not (topic in INTERNAL_TOPICS or holds_metadata)
 
-    async def _delete(self, topic: str, partition: int, offset: int) -> _Deletion | ErrorCode:
+    def _admit(self, wanted: tuple[_Key, int]) -> _Deletion | ErrorCode:
+        (topic, partition), offset = wanted
         if not self._may_delete(topic):
             return ErrorCode.invalid_topic_exception
         hosted = self._services.partitions.leader(topic, partition)
         if isinstance(hosted, ErrorCode):
             return hosted
-        try:
-            return await self._raise_start(hosted, offset)
-        except AquiferError as failure:
-            return error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
-        except Exception:
-            logger.exception("delete_records_failed", partition=str(hosted.topic_id_partition))
-            return ErrorCode.unknown_server_error
-
-    async def _raise_start(self, hosted: Replica, offset: int) -> _Deletion | ErrorCode:
-        log, epoch = hosted.log, hosted.leader_epoch
+        log = hosted.log
         if log.config.compact and not log.config.delete:
             return ErrorCode.policy_violation
         if offset == _TO_HIGH_WATERMARK:
             offset = log.high_watermark
         if offset < 0 or offset > log.high_watermark:
             return ErrorCode.offset_out_of_range
+        return _Deletion(hosted, hosted.leader_epoch, offset)
+
+    async def _delete(self, deletion: _Deletion) -> _Deletion | ErrorCode:
+        try:
+            return await self._raise_start(deletion)
+        except AquiferError as failure:
+            return error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
+        except Exception:
+            logger.exception(
+                "delete_records_failed", partition=str(deletion.partition.topic_id_partition)
+            )
+            return ErrorCode.unknown_server_error
+
+    async def _raise_start(self, deletion: _Deletion) -> _Deletion | ErrorCode:
+        hosted, epoch, offset = deletion.partition, deletion.leader_epoch, deletion.offset
+        log = hosted.log
         if offset > max(log.recovery_point, log.log_start_offset):
             # The log start is stored elsewhere. If a power failure left the log ending below it,
             # new records would count as deleted.
@@ -156,7 +173,7 @@ class DeleteRecordsHandler:
             remote = self._services.remote
             if remote is not None and log.tiering_enabled:
                 remote.log_start_raised(log, epoch)
-        return _Deletion(hosted, epoch, offset)
+        return deletion
 
 
 async def _deletion_result(

@@ -20,10 +20,28 @@ from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
 
+def start_after_retention(state: LogState, now_ms: int) -> int:
+    """The log start that a retention pass would leave. Deleting the local copies of remote segments does not move it."""
+    start = state.log_start_offset
+    if state.config.copied_to_remote:
+        return start
+    count, size_bytes = 0, state.segments.logical_bytes
+    for reason in RetentionReason:
+        left = islice(_summaries(state), count, None)
+        expired = decide_local_retention(left, local_policy(state, size_bytes), reason, now_ms)
+        for segment in islice(state.segments.oldest_first(), count, count + expired.segments):
+            size_bytes -= state.segments.logical_bytes_of(segment)
+            start = max(start, state.end_of(segment))
+        count += expired.segments
+    return start
+
+
 def delete_expired_segments(
-    state: LogState, resources: LogResources, reason: RetentionReason
+    state: LogState, resources: LogResources, reason: RetentionReason, declared_start: int
 ) -> int:
     """Deletes the segments that breach one retention rule and returns their number. Idempotent.
+
+    The log start does not pass `declared_start`; what has expired since is left to the next pass.
 
     Raises:
         OSError: The disk failed.
@@ -35,7 +53,7 @@ def delete_expired_segments(
         expiry_time_ms(resources.clock),
     )
     expired = islice(state.segments.oldest_first(), decision.segments)
-    doomed = list(takewhile(partial(_may_delete, state), expired))
+    doomed = list(takewhile(partial(_may_delete, state, declared_start), expired))
     if decision.roll or len(doomed) == len(state.segments):
         # Roll before deleting the active segment, so that there always is one.
         roll_log(state, resources, state.log_end_offset)
@@ -77,8 +95,10 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
         )
 
 
-def _may_delete(state: LogState, segment: LogSegment) -> bool:
+def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bool:
     """Placeholders keep their WAL files until released, and detect resent commits until fenced."""
+    if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
+        return False
     summary = state.segments.diskless.get(segment)
     return summary is None or (
         state.end_of(segment) <= state.wal_released_offset

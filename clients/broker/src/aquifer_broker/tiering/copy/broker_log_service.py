@@ -20,6 +20,7 @@ from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSe
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_broker.diskless.windows import ProducerBehind
+from aquifer_broker.log.resources import DeclareStarts, declare_nothing
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
@@ -51,6 +52,7 @@ class BrokerLogs:
         self._hosted = hosted
         self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
+        self.declare_starts: DeclareStarts = declare_nothing
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
         self.sign_in_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
@@ -87,6 +89,13 @@ class BrokerLogs:
         ):
             async for step in steps:
                 yield step
+
+    async def declare_start(
+        self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
+    ) -> None:
+        """Declares a log start for a manager of an earlier release, which gives no reasons. Raises as `update_remote_offsets`."""
+        log = self._current(topic_id_partition, leader_epoch).log
+        await self.declare_starts([(topic_id_partition, min(offset, log.high_watermark))])
 
     async def update_remote_offsets(
         self,

@@ -117,8 +117,11 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.UpdateRemoteLogOffsetsRequest, context: Context
     ) -> pb.UpdateRemoteLogOffsetsResponse:
         del context
+        where = convert.tip_from_pb(request.topic_id_partition)
+        if request.log_start_offset > 0 and not request.declares_log_starts:
+            await self._logs.declare_start(where, request.leader_epoch, request.log_start_offset)
         log_start_offset = await self._logs.update_remote_offsets(
-            convert.tip_from_pb(request.topic_id_partition),
+            where,
             request.leader_epoch,
             log_start_offset=(
                 request.log_start_offset if request.HasField("log_start_offset") else None

@@ -656,6 +656,7 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     HIGHEST_REMOTE_OFFSET_FIELD_NUMBER: _builtins.int
     LATEST_EPOCH_FIELD_NUMBER: _builtins.int
+    DECLARES_LOG_STARTS_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """Leader epoch of the manager's view."""
     log_start_offset: _builtins.int
@@ -666,6 +667,8 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     """Last epoch of the lineage that the offsets were computed for. If the log's is another, they are ignored: a follower may
     have replaced its records since. Absent: unconditional.
     """
+    declares_log_starts: _builtins.bool
+    """The manager calls `DeclareLogStarts` before retention raises a start. For an older one, the broker declares every start."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -678,10 +681,11 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
         log_start_offset: _builtins.int | None = ...,
         highest_remote_offset: _builtins.int | None = ...,
         latest_epoch: _builtins.int | None = ...,
+        declares_log_starts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_latest_epoch", b"_latest_epoch", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "latest_epoch", b"latest_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_latest_epoch", b"_latest_epoch", "_log_start_offset", b"_log_start_offset", "highest_remote_offset", b"highest_remote_offset", "latest_epoch", b"latest_epoch", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset", "_latest_epoch", b"_latest_epoch", "_log_start_offset", b"_log_start_offset", "declares_log_starts", b"declares_log_starts", "highest_remote_offset", b"highest_remote_offset", "latest_epoch", b"latest_epoch", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__highest_remote_offset: _TypeAlias = _typing.Literal["highest_remote_offset"]  # noqa: Y015
     _WhichOneofArgType__highest_remote_offset: _TypeAlias = _typing.Literal["_highest_remote_offset", b"_highest_remote_offset"]  # noqa: Y015
@@ -1017,6 +1021,7 @@ class LedOffsets(_message.Message):
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     UNTIERED_OFFSET_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
+    BOUNDS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     partition: _builtins.int
@@ -1029,6 +1034,10 @@ class LedOffsets(_message.Message):
     def lineage(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Each leader epoch below that offset, followed by its start offset. Empty for a coordinated partition, which has one lineage."""
 
+    @_builtins.property
+    def bounds(self) -> Global___LedBounds:
+        """Unset on older brokers, and in a read replica."""
+
     def __init__(
         self,
         *,
@@ -1037,14 +1046,57 @@ class LedOffsets(_message.Message):
         log_start_offset: _builtins.int = ...,
         untiered_offset: _builtins.int = ...,
         lineage: _abc.Iterable[_builtins.int] | None = ...,
+        bounds: Global___LedBounds | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage", "log_start_offset", b"log_start_offset", "partition", b"partition", "topic_id", b"topic_id", "untiered_offset", b"untiered_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds", "lineage", b"lineage", "log_start_offset", b"log_start_offset", "partition", b"partition", "topic_id", b"topic_id", "untiered_offset", b"untiered_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LedOffsets: _TypeAlias = LedOffsets  # noqa: Y015
+
+@_typing.final
+class LedBounds(_message.Message):
+    """What the audit compares with a log's last known bounds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    HIGH_WATERMARK_FIELD_NUMBER: _builtins.int
+    LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
+    HIGHEST_LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    LATEST_EPOCHS_FIELD_NUMBER: _builtins.int
+    leader_epoch: _builtins.int
+    """The epoch in which the broker leads."""
+    high_watermark: _builtins.int
+    """High watermark."""
+    log_end_offset: _builtins.int
+    """Log end offset."""
+    highest_log_start_offset: _builtins.int
+    """The highest log start offset of all replicas; unset until each has fetched in this epoch."""
+    @_builtins.property
+    def latest_epochs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Each of the last 16 leader epochs, followed by its start offset."""
+
+    def __init__(
+        self,
+        *,
+        leader_epoch: _builtins.int = ...,
+        high_watermark: _builtins.int = ...,
+        log_end_offset: _builtins.int = ...,
+        highest_log_start_offset: _builtins.int | None = ...,
+        latest_epochs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_highest_log_start_offset", b"_highest_log_start_offset", "highest_log_start_offset", b"highest_log_start_offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_highest_log_start_offset", b"_highest_log_start_offset", "high_watermark", b"high_watermark", "highest_log_start_offset", b"highest_log_start_offset", "latest_epochs", b"latest_epochs", "leader_epoch", b"leader_epoch", "log_end_offset", b"log_end_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__highest_log_start_offset: _TypeAlias = _typing.Literal["highest_log_start_offset"]  # noqa: Y015
+    _WhichOneofArgType__highest_log_start_offset: _TypeAlias = _typing.Literal["_highest_log_start_offset", b"_highest_log_start_offset"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__highest_log_start_offset) -> _WhichOneofReturnType__highest_log_start_offset | None: ...
+
+Global___LedBounds: _TypeAlias = LedBounds  # noqa: Y015
 
 @_typing.final
 class FindWalOffsetsRequest(_message.Message):

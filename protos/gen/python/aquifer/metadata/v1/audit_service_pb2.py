@@ -26,7 +26,7 @@ from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/audit_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\")\n\x18ListStoredOffsetsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"S\n\x19ListStoredOffsetsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.StoredOffsets\"\xfe\x01\n\rStoredOffsets\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1d\n\x10log_start_offset\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0csegment_runs\x18\x03 \x03(\x03\x12\x1c\n\x0freleased_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12journal_end_offset\x18\x05 \x01(\x03\x12\x14\n\x0cjournal_runs\x18\x06 \x03(\x03\x42\x13\n\x11_log_start_offsetB\x12\n\x10_released_offset\"K\n\x11\x41\x63\x63\x65ptGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04gaps\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"\x14\n\x12\x41\x63\x63\x65ptGapsResponse2\xe3\x01\n\x0c\x41uditService\x12t\n\x11ListStoredOffsets\x12-.aquifer.metadata.v1.ListStoredOffsetsRequest\x1a..aquifer.metadata.v1.ListStoredOffsetsResponse0\x01\x12]\n\nAcceptGaps\x12&.aquifer.metadata.v1.AcceptGapsRequest\x1a\'.aquifer.metadata.v1.AcceptGapsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/audit_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\")\n\x18ListStoredOffsetsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"S\n\x19ListStoredOffsetsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.StoredOffsets\"\xfe\x01\n\rStoredOffsets\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1d\n\x10log_start_offset\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0csegment_runs\x18\x03 \x03(\x03\x12\x1c\n\x0freleased_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12journal_end_offset\x18\x05 \x01(\x03\x12\x14\n\x0cjournal_runs\x18\x06 \x03(\x03\x42\x13\n\x11_log_start_offsetB\x12\n\x10_released_offset\"e\n\x11\x41\x63\x63\x65ptGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04gaps\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x18\n\x10moved_partitions\x18\x03 \x03(\x05\"\x14\n\x12\x41\x63\x63\x65ptGapsResponse\"\xc2\x01\n\x0bKnownBounds\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0f\n\x07version\x18\x03 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\r\n\x05\x62\x61sis\x18\x07 \x01(\t\x12.\n\x06losses\x18\x08 \x03(\x0b\x32\x1e.aquifer.metadata.v1.BoundLoss\"s\n\tBoundLoss\x12\x0c\n\x04move\x18\x01 \x01(\t\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nend_offset\x18\x03 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\"\'\n\x16ListKnownBoundsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"K\n\x17ListKnownBoundsResponse\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"L\n\x18RecordKnownBoundsRequest\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"R\n\x19RecordKnownBoundsResponse\x12\x35\n\x0bwith_losses\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"?\n\x08LogStart\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0e\n\x06offset\x18\x03 \x01(\x03\"H\n\x17\x44\x65\x63lareLogStartsRequest\x12-\n\x06starts\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LogStart\"\x1a\n\x18\x44\x65\x63lareLogStartsResponse2\xb8\x04\n\x0c\x41uditService\x12t\n\x11ListStoredOffsets\x12-.aquifer.metadata.v1.ListStoredOffsetsRequest\x1a..aquifer.metadata.v1.ListStoredOffsetsResponse0\x01\x12]\n\nAcceptGaps\x12&.aquifer.metadata.v1.AcceptGapsRequest\x1a\'.aquifer.metadata.v1.AcceptGapsResponse\x12n\n\x0fListKnownBounds\x12+.aquifer.metadata.v1.ListKnownBoundsRequest\x1a,.aquifer.metadata.v1.ListKnownBoundsResponse0\x01\x12r\n\x11RecordKnownBounds\x12-.aquifer.metadata.v1.RecordKnownBoundsRequest\x1a..aquifer.metadata.v1.RecordKnownBoundsResponse\x12o\n\x10\x44\x65\x63lareLogStarts\x12,.aquifer.metadata.v1.DeclareLogStartsRequest\x1a-.aquifer.metadata.v1.DeclareLogStartsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,9 +40,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STOREDOFFSETS']._serialized_start=260
   _globals['_STOREDOFFSETS']._serialized_end=514
   _globals['_ACCEPTGAPSREQUEST']._serialized_start=516
-  _globals['_ACCEPTGAPSREQUEST']._serialized_end=591
-  _globals['_ACCEPTGAPSRESPONSE']._serialized_start=593
-  _globals['_ACCEPTGAPSRESPONSE']._serialized_end=613
-  _globals['_AUDITSERVICE']._serialized_start=616
-  _globals['_AUDITSERVICE']._serialized_end=843
+  _globals['_ACCEPTGAPSREQUEST']._serialized_end=617
+  _globals['_ACCEPTGAPSRESPONSE']._serialized_start=619
+  _globals['_ACCEPTGAPSRESPONSE']._serialized_end=639
+  _globals['_KNOWNBOUNDS']._serialized_start=642
+  _globals['_KNOWNBOUNDS']._serialized_end=836
+  _globals['_BOUNDLOSS']._serialized_start=838
+  _globals['_BOUNDLOSS']._serialized_end=953
+  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_start=955
+  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_end=994
+  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_start=996
+  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_end=1071
+  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_start=1073
+  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_end=1149
+  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_start=1151
+  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_end=1233
+  _globals['_LOGSTART']._serialized_start=1235
+  _globals['_LOGSTART']._serialized_end=1298
+  _globals['_DECLARELOGSTARTSREQUEST']._serialized_start=1300
+  _globals['_DECLARELOGSTARTSREQUEST']._serialized_end=1372
+  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_start=1374
+  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_end=1400
+  _globals['_AUDITSERVICE']._serialized_start=1403
+  _globals['_AUDITSERVICE']._serialized_end=1971
 # @@protoc_insertion_point(module_scope)

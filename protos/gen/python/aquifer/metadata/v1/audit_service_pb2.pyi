@@ -129,21 +129,27 @@ class AcceptGapsRequest(_message.Message):
 
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
+    MOVED_PARTITIONS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     @_builtins.property
     def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
         """Their `accepted` is ignored."""
 
+    @_builtins.property
+    def moved_partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Also accepts the `losses` in the known bounds of these partitions. They become no gaps."""
+
     def __init__(
         self,
         *,
         topic_id: _builtins.str = ...,
         gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        moved_partitions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gaps", b"gaps", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gaps", b"gaps", "moved_partitions", b"moved_partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -165,3 +171,260 @@ class AcceptGapsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AcceptGapsResponse: _TypeAlias = AcceptGapsResponse  # noqa: Y015
+
+@_typing.final
+class KnownBounds(_message.Message):
+    """What the audit last knew of a log. End offsets are exclusive."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    BASIS_FIELD_NUMBER: _builtins.int
+    LOSSES_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    version: _builtins.int
+    """Rises with every change."""
+    start_offset: _builtins.int
+    """The log start may rise up to here."""
+    end_offset: _builtins.int
+    """A high watermark that a leader has reported."""
+    leader_epoch: _builtins.int
+    """That leader's epoch; -1 if there was none."""
+    basis: _builtins.str
+    """`declared` if `start_offset` has every legitimate rise. If it is `unknown`, or `restored` by a rebuild, the next audit takes the
+    replicas' starts on trust.
+    """
+    @_builtins.property
+    def losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___BoundLoss]:
+        """Those that have neither come back nor been accepted."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        version: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        basis: _builtins.str = ...,
+        losses: _abc.Iterable[Global___BoundLoss] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["basis", b"basis", "end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "losses", b"losses", "partition", b"partition", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KnownBounds: _TypeAlias = KnownBounds  # noqa: Y015
+
+@_typing.final
+class BoundLoss(_message.Message):
+    """Offsets that a log has lost because a bound moved."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MOVE_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    move: _builtins.str
+    """`start_rose`, `start_rose_in_rebuild`, `end_fell` or `end_fell_by_election`."""
+    start_offset: _builtins.int
+    """The first offset."""
+    end_offset: _builtins.int
+    """The offset after the last."""
+    leader_epoch: _builtins.int
+    """For a fall: the known leader epoch before it."""
+    log_start_offset: _builtins.int
+    """For a fall: the known start before it."""
+    def __init__(
+        self,
+        *,
+        move: _builtins.str = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "move", b"move", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BoundLoss: _TypeAlias = BoundLoss  # noqa: Y015
+
+@_typing.final
+class ListKnownBoundsRequest(_message.Message):
+    """Selects partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Empty: all topics."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKnownBoundsRequest: _TypeAlias = ListKnownBoundsRequest  # noqa: Y015
+
+@_typing.final
+class ListKnownBoundsResponse(_message.Message):
+    """A page of partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BOUNDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def bounds(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownBounds]:
+        """By topic id and number."""
+
+    def __init__(
+        self,
+        *,
+        bounds: _abc.Iterable[Global___KnownBounds] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKnownBoundsResponse: _TypeAlias = ListKnownBoundsResponse  # noqa: Y015
+
+@_typing.final
+class RecordKnownBoundsRequest(_message.Message):
+    """The changes that an audit has found."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BOUNDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def bounds(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownBounds]:
+        """Each with the version that it replaces."""
+
+    def __init__(
+        self,
+        *,
+        bounds: _abc.Iterable[Global___KnownBounds] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bounds", b"bounds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordKnownBoundsRequest: _TypeAlias = RecordKnownBoundsRequest  # noqa: Y015
+
+@_typing.final
+class RecordKnownBoundsResponse(_message.Message):
+    """The state after the change."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WITH_LOSSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def with_losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownBounds]:
+        """Those of the request's partitions that have losses now, whether or not they were skipped."""
+
+    def __init__(
+        self,
+        *,
+        with_losses: _abc.Iterable[Global___KnownBounds] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["with_losses", b"with_losses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordKnownBoundsResponse: _TypeAlias = RecordKnownBoundsResponse  # noqa: Y015
+
+@_typing.final
+class LogStart(_message.Message):
+    """The new start of a log."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    offset: _builtins.int
+    """Earlier records are unwanted. At most the high watermark."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogStart: _TypeAlias = LogStart  # noqa: Y015
+
+@_typing.final
+class DeclareLogStartsRequest(_message.Message):
+    """Announces deletions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STARTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogStart]:
+        """In any order."""
+
+    def __init__(
+        self,
+        *,
+        starts: _abc.Iterable[Global___LogStart] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["starts", b"starts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeclareLogStartsRequest: _TypeAlias = DeclareLogStartsRequest  # noqa: Y015
+
+@_typing.final
+class DeclareLogStartsResponse(_message.Message):
+    """The starts are recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeclareLogStartsResponse: _TypeAlias = DeclareLogStartsResponse  # noqa: Y015

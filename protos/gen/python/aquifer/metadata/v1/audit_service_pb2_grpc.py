@@ -48,6 +48,21 @@ class AuditServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsResponse.FromString,
                 _registered_method=True)
+        self.ListKnownBounds = channel.unary_stream(
+                '/aquifer.metadata.v1.AuditService/ListKnownBounds',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsResponse.FromString,
+                _registered_method=True)
+        self.RecordKnownBounds = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/RecordKnownBounds',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsResponse.FromString,
+                _registered_method=True)
+        self.DeclareLogStarts = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/DeclareLogStarts',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.FromString,
+                _registered_method=True)
 
 
 class AuditServiceServicer:
@@ -77,6 +92,36 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListKnownBounds(self, request, context):
+        """Lists the last known bounds of the broker nodes' partitions. One that is absent has none yet, in version 0.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordKnownBounds(self, request, context):
+        """Replaces the bounds of each partition that still has the given version, and skips the others. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: a partition is repeated, or a basis or move is unknown.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeclareLogStarts(self, request, context):
+        """Records that retention or DeleteRecords is about to raise log starts, so that the audit expects it. It deletes nothing. Lower
+        offsets and unknown partitions are ignored. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: an offset is negative.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AuditServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -89,6 +134,21 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.AcceptGaps,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsResponse.SerializeToString,
+            ),
+            'ListKnownBounds': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListKnownBounds,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsResponse.SerializeToString,
+            ),
+            'RecordKnownBounds': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordKnownBounds,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsResponse.SerializeToString,
+            ),
+            'DeclareLogStarts': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeclareLogStarts,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -149,6 +209,87 @@ class AuditService:
             '/aquifer.metadata.v1.AuditService/AcceptGaps',
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.AcceptGapsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListKnownBounds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/ListKnownBounds',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListKnownBoundsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordKnownBounds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/RecordKnownBounds',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.RecordKnownBoundsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeclareLogStarts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/DeclareLogStarts',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.FromString,
             options,
             channel_credentials,
             insecure,

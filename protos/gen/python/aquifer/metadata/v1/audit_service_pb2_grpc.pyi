@@ -49,6 +49,24 @@ class AuditServiceStub:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
     * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
     """
+    ListKnownBounds: _grpc.UnaryStreamMultiCallable[_audit_service_pb2.ListKnownBoundsRequest, _audit_service_pb2.ListKnownBoundsResponse]
+    """Lists the last known bounds of the broker nodes' partitions. One that is absent has none yet, in version 0.
+
+    Errors: none beyond the service's.
+    """
+    RecordKnownBounds: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.RecordKnownBoundsRequest, _audit_service_pb2.RecordKnownBoundsResponse]
+    """Replaces the bounds of each partition that still has the given version, and skips the others. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: a partition is repeated, or a basis or move is unknown.
+    """
+    DeclareLogStarts: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.DeclareLogStartsRequest, _audit_service_pb2.DeclareLogStartsResponse]
+    """Records that retention or DeleteRecords is about to raise log starts, so that the audit expects it. It deletes nothing. Lower
+    offsets and unknown partitions are ignored. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: an offset is negative.
+    """
 
 @_typing.type_check_only
 class AuditServiceAsyncStub(AuditServiceStub):
@@ -70,6 +88,24 @@ class AuditServiceAsyncStub(AuditServiceStub):
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
     * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
+    """
+    ListKnownBounds: _aio.UnaryStreamMultiCallable[_audit_service_pb2.ListKnownBoundsRequest, _audit_service_pb2.ListKnownBoundsResponse]  # type: ignore[assignment]
+    """Lists the last known bounds of the broker nodes' partitions. One that is absent has none yet, in version 0.
+
+    Errors: none beyond the service's.
+    """
+    RecordKnownBounds: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.RecordKnownBoundsRequest, _audit_service_pb2.RecordKnownBoundsResponse]  # type: ignore[assignment]
+    """Replaces the bounds of each partition that still has the given version, and skips the others. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: a partition is repeated, or a basis or move is unknown.
+    """
+    DeclareLogStarts: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.DeclareLogStartsRequest, _audit_service_pb2.DeclareLogStartsResponse]  # type: ignore[assignment]
+    """Records that retention or DeleteRecords is about to raise log starts, so that the audit expects it. It deletes nothing. Lower
+    offsets and unknown partitions are ignored. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: an offset is negative.
     """
 
 class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -101,6 +137,42 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
         * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
+        """
+
+    @_abc_1.abstractmethod
+    def ListKnownBounds(
+        self,
+        request: _audit_service_pb2.ListKnownBoundsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_audit_service_pb2.ListKnownBoundsResponse], _abc.AsyncIterator[_audit_service_pb2.ListKnownBoundsResponse]]:
+        """Lists the last known bounds of the broker nodes' partitions. One that is absent has none yet, in version 0.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordKnownBounds(
+        self,
+        request: _audit_service_pb2.RecordKnownBoundsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.RecordKnownBoundsResponse, _abc.Awaitable[_audit_service_pb2.RecordKnownBoundsResponse]]:
+        """Replaces the bounds of each partition that still has the given version, and skips the others. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: a partition is repeated, or a basis or move is unknown.
+        """
+
+    @_abc_1.abstractmethod
+    def DeclareLogStarts(
+        self,
+        request: _audit_service_pb2.DeclareLogStartsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.DeclareLogStartsResponse, _abc.Awaitable[_audit_service_pb2.DeclareLogStartsResponse]]:
+        """Records that retention or DeleteRecords is about to raise log starts, so that the audit expects it. It deletes nothing. Lower
+        offsets and unknown partitions are ignored. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: an offset is negative.
         """
 
 def add_AuditServiceServicer_to_server(servicer: AuditServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,5 +1,6 @@
 """Describes a leader's log and initializes partition state before the first task."""
 
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import structlog
@@ -23,6 +24,8 @@ logger = structlog.get_logger(__name__)
 
 _NOTHING_REMOTE: Final = -1
 
+DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
+
 
 class LeaderLogs:
     """Describes the logs of leaders and makes metadata and broker agree at the start of a leader epoch."""
@@ -34,7 +37,10 @@ class LeaderLogs:
         metadata: RemoteLogMetadataManager,
         summaries: SummaryLookup,
         indexes: RemoteIndexes,
+        *,
+        declare_starts: DeclareStarts | None = None,
     ) -> None:
+        self._declare_starts = declare_starts
         self._registry = registry
         self._brokers = brokers
         self._metadata = metadata
@@ -198,6 +204,13 @@ class LeaderLogs:
             work.in_progress.add(segment.segment_id.id)
             work.begun[segment.segment_id.id] = segment
             work.failed[segment.segment_id.id] = segment
+
+    async def expire_below(self, assignment: Assignment, log_start_offset: int) -> None:
+        """Raises the log start for retention, after declaring it to the audit. Idempotent."""
+        if self._declare_starts is not None:
+            await self._declare_starts([(assignment.topic_id_partition, log_start_offset)])
+            _same_epoch(assignment)
+        await self.raise_log_start(assignment, log_start_offset)
 
     async def raise_log_start(self, assignment: Assignment, log_start_offset: int) -> None:
         """Raises the log start in metadata, where followers find it, then at the broker. Idempotent."""

@@ -205,7 +205,7 @@ class ExpirationTask:
         if new_start is None or new_start <= log.log_start_offset:
             return
         check_offsets(offsets.starting_at(new_start), work, "after_delete")
-        await self._logs.raise_log_start(assignment, new_start)
+        await self._logs.expire_below(assignment, new_start)
 
     async def _delete_all(
         self, assignment: Assignment, candidates: list[RetentionCandidate]

@@ -426,6 +426,20 @@ offset_gap = Table(
     Column("accepted", Boolean, nullable=False),
 )
 
+partition_bounds = Table(
+    "partition_bounds",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("start_offset", BigInteger, nullable=False, server_default="0"),
+    Column("end_offset", BigInteger, nullable=False, server_default="0"),
+    Column("leader_epoch", Integer, nullable=False, server_default="-1"),
+    Column("basis", Text, nullable=False, server_default="unknown"),
+    # Each as an array of the fields of `Loss`.
+    Column("losses", JSONB, nullable=False, server_default="[]"),
+    Column("version", BigInteger, nullable=False, server_default="1"),
+)
+
 database_position = Table(
     "database_position",
     metadata,

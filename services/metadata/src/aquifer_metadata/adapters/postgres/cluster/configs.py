@@ -16,6 +16,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import tiering_switch
+from aquifer_metadata.adapters.postgres.cluster.bounds import give_up_remote_part
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
@@ -130,6 +131,9 @@ class SqlConfigStore:
             if finished and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
+            # A cancelled conversion also ends tiering, but is not meant to cost a record.
+            if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
+                await give_up_remote_part(connection, topic_id)
             await mark_topic(
                 connection, topic_id, name, tiered=True, reason="tiering disabled", **origin
             )

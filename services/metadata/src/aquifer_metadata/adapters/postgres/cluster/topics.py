@@ -29,6 +29,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import known_topics
+from aquifer_metadata.adapters.postgres.cluster.bounds import begin_bounds
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
@@ -57,6 +58,7 @@ from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
     group_offset,
+    partition_bounds,
     remote_log_partition,
     remote_log_segment,
     share_state,
@@ -141,6 +143,11 @@ class SqlTopicStore:
                 results.append(await self._created(creation, new))
                 await asyncio.sleep(0)
             await creation.flush()
+            # A topic that is created under its id may continue a log.
+            made = (
+                each.topic for each, new in zip(results, topics, strict=True) if not new.topic_id
+            )
+            await begin_bounds(connection, [to_uuid(each.topic_id) for each in made if each])
             return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
         return await self._write(work)
@@ -284,7 +291,7 @@ class SqlTopicStore:
                 trace_id=self._trace_id(),
             )
         await keep_leader_epochs(connection, tiered)
-        for table in (topic_partition, topic):
+        for table in (partition_bounds, topic_partition, topic):
             await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
         await connection.execute(
             delete(group_offset).where(has_text_of(group_offset.c.topic, names.values()))

@@ -2,7 +2,8 @@
 
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
+from functools import partial
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
@@ -13,13 +14,14 @@ from sqlalchemy import Row, delete, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster import bounds as log_bounds
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
-from aquifer_metadata.domain.audit import StoredOffsets
+from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds, StoredOffsets
 
 _PAGE: Final = 500
 _AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
@@ -80,7 +82,23 @@ class SqlAuditStore:
                 return
             values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
 
-    async def accept(self, topic_id: KafkaUuid, gaps: Sequence[Gap]) -> None:
+    async def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
+        listing, last = partial(log_bounds.list_bounds, topic=topic), None
+        while page := await self._database.read(partial(listing, after=last)):
+            yield page
+            if len(page) < log_bounds.PAGE:
+                return
+            last = page[-1]
+
+    async def record_bounds(self, bounds: Sequence[StoredBounds]) -> Sequence[StoredBounds]:
+        return await self._database.write(partial(log_bounds.record_bounds, bounds=bounds))
+
+    async def declare_starts(self, starts: Sequence[DeclaredStart]) -> None:
+        await self._database.write(partial(log_bounds.declare_starts, starts=starts))
+
+    async def accept(
+        self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
+    ) -> None:
         key = to_uuid(topic_id)
 
         async def work(connection: AsyncConnection) -> None:
@@ -99,6 +117,7 @@ class SqlAuditStore:
                     )
             await connection.execute(_FORGET)
             await record_gaps(connection, key, [each._replace(accepted=True) for each in gaps])
+            await log_bounds.accept_losses(connection, key, moved_partitions)
             changes.topic_ids.add(key)
             await changes.finish()
 

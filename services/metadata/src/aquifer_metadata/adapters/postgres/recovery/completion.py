@@ -10,6 +10,7 @@ from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.bounds import forget_other_bounds
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
@@ -108,6 +109,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     await _keep_adopted_strays(connection, evidence, reports)
     topics = recovered_topics(evidence, sorted(each.broker_id for each in reports))
     await replace_topics(connection, topics)
+    await forget_other_bounds(connection)
     changes.topic_ids.update(to_uuid(each.topic_id) for each in topics)
     replaced = [each for each in restored if to_uuid(each.topic_id) not in changes.topic_ids]
     if replaced:

@@ -17,6 +17,7 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
+from aquifer_core.health._bounds import Basis
 from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -56,6 +57,16 @@ class _Gap(BaseModel):
     @property
     def gap(self) -> Gap:
         return Gap(self.partition, self.start_offset, self.end_offset, self.accepted)
+
+
+class _Bounds(BaseModel):
+    topic_id: uuid.UUID
+    partition: int
+    start_offset: int
+    end_offset: int
+    leader_epoch: int
+    basis: str
+    losses: list[tuple[str, int, int, int, int]]
 
 
 class _Topic(BaseModel):
@@ -149,6 +160,7 @@ class ClusterManifest(_Header):
     client_quotas: list[_ClientQuota] = []
     defaults: dict[str, str] = {}
     gaps: list[_Gap] = []
+    bounds: list[_Bounds] = []
     decisions: list[StoredDecision] = []
 
 
@@ -186,6 +198,14 @@ SELECT t.topic_id, t.name, t.configs, (
   WHERE p.topic_id = t.topic_id) AS partitions
 FROM topic t ORDER BY t.name
 """)
+# The bounds as a rebuild may rely on them. It lacks the starts that are declared later, and may give other offsets to the records
+# of a coordinated partition that follow its checkpoint.
+_BOUNDS: Final = text(f"""
+SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses,
+  replace(b.basis, '{Basis.DECLARED}', '{Basis.RESTORED}') AS basis
+FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
+WHERE b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]' ORDER BY topic_id, partition
+""")
 
 
 async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
@@ -199,7 +219,7 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
         return found
 
     (fields,) = await rows(_CLUSTER)
-    fields |= {"format": FORMAT, "topics": await rows(_TOPICS)}
+    fields |= {"format": FORMAT, "topics": await rows(_TOPICS), "bounds": await rows(_BOUNDS)}
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
         fields[name] = await rows(select(table).order_by(*table.primary_key))

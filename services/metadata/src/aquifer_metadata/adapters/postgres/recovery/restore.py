@@ -115,6 +115,9 @@ async def restore(
     elif stored is not None and await has_unmarked_offsets(connection):
         await _copy_tables(connection, stored, ["group_offsets"])
     await _restore_topics(connection, newest)
+    await connection.execute(delete(tables.partition_bounds))
+    if bounds := [each.model_dump() for each in newest.bounds]:
+        await connection.execute(insert(tables.partition_bounds), bounds)
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())

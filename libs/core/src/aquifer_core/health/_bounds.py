@@ -1,0 +1,172 @@
+"""Decides whether a log's bounds have moved only for a reason.
+
+Whoever is about to delete records on purpose first declares the new log start. The audit needs no knowledge of the other code that
+moves a start or an end: any start above the declared one, and any end below one that it has seen, is a loss.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
+from aquifer_core.health.audit import accept_command
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.text.escaping import shell_arguments
+
+DECLARED_STARTS_FEATURE: Final = "declared-starts"
+"""The broker declares a log start before retention or DeleteRecords raises it."""
+
+_KEPT_FALLS: Final = 8
+
+
+class Basis(StrEnum):
+    """Whether every legitimate rise of the start is known."""
+
+    DECLARED = "declared"
+    UNKNOWN = "unknown"
+    RESTORED = "restored"
+
+
+class Move(StrEnum):
+    """How a bound has moved."""
+
+    START_ROSE = "start_rose"
+    START_ROSE_IN_REBUILD = "start_rose_in_rebuild"
+    END_FELL = "end_fell"
+    END_FELL_BY_ELECTION = "end_fell_by_election"
+
+
+_FALLS: Final = (Move.END_FELL, Move.END_FELL_BY_ELECTION)
+
+
+class Loss(NamedTuple):
+    """Offsets that a log has lost. A fall also has the leader epoch and the start that were known before it."""
+
+    move: Move
+    start_offset: int
+    end_offset: int
+    leader_epoch: int = -1
+    log_start_offset: int = 0
+
+
+class KnownBounds(NamedTuple):
+    """See the message of this name."""
+
+    start_offset: int = 0
+    end_offset: int = 0
+    leader_epoch: int = -1
+    basis: Basis = Basis.UNKNOWN
+    losses: tuple[Loss, ...] = ()
+
+    def accepted(self) -> "KnownBounds":
+        """After an operator has accepted the losses."""
+        risen = (each.end_offset for each in self.losses if each.move is Move.START_ROSE)
+        return self._replace(start_offset=max([self.start_offset, *risen]), losses=())
+
+    def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
+        """One for each loss."""
+        return (_finding(where, each) for each in self.losses)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SeenBounds:
+    """A leader's answer, with what the cluster metadata says of its partition.
+
+    Attributes:
+        highest_start_offset: Of all replicas; None while one has not told the leader.
+        latest_epochs: The last entries of the leader's lineage, as epoch and start offset.
+    """
+
+    start_offset: int
+    highest_start_offset: int | None
+    high_watermark: int
+    end_offset: int
+    leader_epoch: int
+    latest_epochs: Sequence[tuple[int, int]] = ()
+    gaps: Sequence[Gap] = ()
+    allows_unclean_election: bool = False
+    is_expiration_paused: bool = False
+
+    def end_of(self, leader_epoch: int) -> int:
+        """Where the records of a leader and its predecessors end."""
+        later = (start for epoch, start in self.latest_epochs if epoch > leader_epoch)
+        return min(self.end_offset, next(later, self.end_offset))
+
+
+def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
+    """What is known after a leader's answer, which must be newer than `known`. It equals `known` if the log is unchanged."""
+    return _with_start(_with_end(known, seen), seen)
+
+
+def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
+    """Every later leader begins at or after a high watermark, so its lineage shows a fall even after producers have passed it."""
+    back = [each for each in known.losses if each.move in _FALLS and _is_back(each, seen)]
+    losses = [each for each in known.losses if each not in back]
+    start = max([known.start_offset, *(each.log_start_offset for each in back)])
+    kept = seen.end_of(known.leader_epoch)
+    # A declared start was committed too, even if no audit has seen the log since.
+    reached = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
+    if without([range(kept, reached)], (each.offsets for each in seen.gaps)):
+        move = Move.END_FELL_BY_ELECTION if seen.allows_unclean_election else Move.END_FELL
+        if len(falls := [each for each in losses if each.move in _FALLS]) >= _KEPT_FALLS:
+            losses.remove(falls[-1])
+        losses.append(Loss(move, kept, reached, known.leader_epoch, start))
+        if kept < start:
+            start = min(start, seen.start_offset)
+    if kept < reached or seen.high_watermark > known.end_offset:
+        known = known._replace(end_offset=seen.high_watermark, leader_epoch=seen.leader_epoch)
+    return known._replace(start_offset=start, losses=tuple(losses))
+
+
+def _is_back(fall: Loss, seen: SeenBounds) -> bool:
+    """Whether the log has the last lost offset again, from the leader that wrote it then."""
+    has_leader = any(epoch <= fall.leader_epoch for epoch, _ in seen.latest_epochs)
+    return has_leader and seen.start_offset < fall.end_offset <= seen.end_of(fall.leader_epoch)
+
+
+def _with_start(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
+    ended = {Move.START_ROSE} | (
+        set() if seen.is_expiration_paused else {Move.START_ROSE_IN_REBUILD}
+    )
+    losses = [each for each in known.losses if each.move not in ended]
+    start, basis = known.start_offset, known.basis
+    accepted = (each.offsets for each in seen.gaps if each.accepted)
+    risen = without([range(start, seen.start_offset)], accepted)
+    if basis is Basis.DECLARED or any(each.move is Move.START_ROSE for each in known.losses):
+        start = risen[0].start if risen else max(start, seen.start_offset)
+        if risen:
+            losses.append(Loss(Move.START_ROSE, start, risen[-1].stop))
+    elif seen.highest_start_offset is not None:
+        if risen and basis is Basis.RESTORED and seen.is_expiration_paused:
+            losses.append(Loss(Move.START_ROSE_IN_REBUILD, risen[0].start, risen[-1].stop))
+        # Each replica applies retention by itself, and any of them may lead next.
+        start, basis = max(start, seen.highest_start_offset), Basis.DECLARED
+    return known._replace(start_offset=start, basis=basis, losses=tuple(losses))
+
+
+def _finding(where: TopicIdPartition, loss: Loss) -> Finding:
+    name = f"{where.topic}-{where.partition}"
+    offsets = offsets_text(range(loss.start_offset, loss.end_offset))
+    remedy = (
+        f"look for their segments in the trash (aquifer trash list {shell_arguments(where.topic)}),"
+        f" or accept the loss with {accept_command(where.topic, where.partition)}"
+    )
+    if loss.move in _FALLS:
+        code = FindingCode.LOG_END_FELL
+        cause = f"the end of {name} fell from {loss.end_offset} to {loss.start_offset}"
+        if loss.move is Move.END_FELL_BY_ELECTION:
+            cause += ", as an unclean election may cause"
+        cause += f": the records at offsets {offsets} are gone, and new ones take their offsets"
+    else:
+        code = FindingCode.LOG_START_ROSE
+        cause = f"offsets {offsets} of {name} are gone: its start rose to {loss.end_offset}"
+        if loss.move is Move.START_ROSE:
+            cause += " without retention or DeleteRecords"
+        else:
+            cause += " after the cluster manifest was written, and the rebuild cannot tell why"
+            remedy = f"unless retention or DeleteRecords explains it, {remedy}"
+    finding = code.found_in(where, cause, remedy)
+    is_error = loss.move in (Move.START_ROSE, Move.END_FELL)
+    return finding if is_error else replace(finding, severity=Severity.WARNING)

@@ -1,0 +1,68 @@
+"""Converts the known bounds of logs, and declares log starts."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from aquifer.metadata.v1 import audit_service_pb2 as pb
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.health._bounds import Basis, KnownBounds, Loss, Move
+from aquifer_core.ids import TopicIdPartition
+
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+BOUNDS_PER_MESSAGE: Final = 1_000
+
+
+def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds) -> pb.KnownBounds:
+    """The bounds of one partition."""
+    return pb.KnownBounds(
+        topic_id=topic_id,
+        partition=partition,
+        version=version,
+        start_offset=known.start_offset,
+        end_offset=known.end_offset,
+        leader_epoch=known.leader_epoch,
+        basis=known.basis,
+        losses=[pb.BoundLoss(**each._asdict()) for each in known.losses],
+    )
+
+
+def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
+    """Raises `InvalidRequestError` for an unknown basis or move."""
+    try:
+        losses = tuple(
+            Loss(
+                Move(each.move),
+                each.start_offset,
+                each.end_offset,
+                each.leader_epoch,
+                each.log_start_offset,
+            )
+            for each in message.losses
+        )
+        basis = Basis(message.basis)
+    except ValueError as error:
+        raise InvalidRequestError(f"the bounds of a log are invalid: {error}") from error
+    return KnownBounds(
+        message.start_offset, message.end_offset, message.leader_epoch, basis, losses
+    )
+
+
+async def declare_log_starts(
+    channel: Channel, starts: Sequence[tuple[TopicIdPartition, int]]
+) -> None:
+    """See `DeclareLogStarts`. An older metadata service keeps no bounds, and so needs no declaration."""
+    request = pb.DeclareLogStartsRequest(
+        starts=[
+            pb.LogStart(topic_id=str(where.topic_id), partition=where.partition, offset=offset)
+            for where, offset in starts
+        ]
+    )
+    try:
+        await call_unary(AuditServiceStub(channel).DeclareLogStarts, request)
+    except AquiferError as error:
+        if not is_unimplemented(error):
+            raise

@@ -1,0 +1,156 @@
+"""Compares the leaders' bounds with the last known ones, and records what has changed."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
+from aquifer.metadata.v1 import audit_service_pb2 as pb
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
+from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
+from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.topic import UNCLEAN_ELECTION, is_true
+from aquifer_core.errors import AquiferError
+from aquifer_core.health._bounds import (
+    DECLARED_STARTS_FEATURE,
+    Basis,
+    KnownBounds,
+    SeenBounds,
+    compared,
+)
+from aquifer_core.health.findings import Finding
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.health import gap_from_pb
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb, bounds_to_pb
+
+_LISTING_DEADLINE_S: Final = 60.0
+_STORAGE_DEADLINE_S: Final = 2.0
+
+Key = tuple[str, int]
+"""Topic id and partition number."""
+Known = Mapping[Key, tuple[int, KnownBounds]]
+"""Each with its version."""
+
+
+class BoundsAudit:
+    """Methods raise `AquiferError` if the metadata service is unavailable. Several audits may run at once."""
+
+    def __init__(self, metadata: Channel, storage: Channel | None = None) -> None:
+        self._stub = AuditServiceStub(metadata)
+        self._storage = storage
+        self._is_rehearsal = False
+
+    async def known(self, topic: str) -> Known | None:
+        """Of a topic name, or of all; None if the metadata service keeps no bounds.
+
+        Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
+        """
+        request = pb.ListKnownBoundsRequest(topic=topic)
+        pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
+        try:
+            return {
+                (each.topic_id, each.partition): (each.version, bounds_from_pb(each))
+                async for page in pages
+                for each in page.bounds
+            }
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return None
+            raise
+
+    async def check(
+        self,
+        name: str,
+        known: Known,
+        cluster: ClusterSnapshot,
+        led: Mapping[Key, LedOffsets],
+        stored: Mapping[Key, pb.StoredOffsets],
+    ) -> list[Finding]:
+        """Only recorded losses are findings. A start that was declared since `known` was read has another version, and is not recorded."""
+        changed, lossy = list[pb.KnownBounds](), dict[Key, KnownBounds]()
+        older = [each for each in cluster.brokers if DECLARED_STARTS_FEATURE not in each.features]
+        older_ids, has_older = {each.broker_id for each in older}, any(each.alive for each in older)
+        # A rebuild retires the metadata topic, and the offsets of its segments are audited.
+        topics = {
+            each.topic_id: each
+            for each in cluster.topics
+            if name in ("", each.name) and STATE_CONFIG not in each.configs
+        }
+        for count, (topic, key) in enumerate(_partitions(topics)):
+            version, before = known.get(key, (0, KnownBounds()))
+            is_declared = not has_older and older_ids.isdisjoint(topic.partitions[key[1]].replicas)
+            after = before if is_declared else before._replace(basis=Basis.UNKNOWN)
+            if seen := _seen(topic, led.get(key), stored.get(key), is_declared=is_declared):
+                after = compared(after, seen)
+            if after != before:
+                changed.append(bounds_to_pb(*key, version, after))
+            elif before.losses:
+                lossy[key] = before
+            if not count % 500:
+                await asyncio.sleep(0)
+        for start in range(0, len(changed), BOUNDS_PER_MESSAGE):
+            request = pb.RecordKnownBoundsRequest(
+                bounds=changed[start : start + BOUNDS_PER_MESSAGE]
+            )
+            for each in (await call_unary(self._stub.RecordKnownBounds, request)).with_losses:
+                lossy[each.topic_id, each.partition] = bounds_from_pb(each)
+        if not lossy or await self._rehearses():
+            return []
+        return [
+            finding
+            for (topic_id, number), each in sorted(lossy.items())
+            for finding in each.findings(
+                TopicIdPartition(KafkaUuid.parse(topic_id), topics[topic_id].name, number)
+            )
+        ]
+
+    async def _rehearses(self) -> bool:
+        """A rehearsal lacks the records that only the running cluster's brokers have."""
+        if self._storage is not None:
+            method = RemoteStorageServiceStub(self._storage).GetCapabilities
+            try:
+                found = await call_unary(
+                    method, GetCapabilitiesRequest(), deadline_s=_STORAGE_DEADLINE_S, retry=False
+                )
+            except AquiferError:
+                return self._is_rehearsal
+            self._is_rehearsal = found.read_only
+        return self._is_rehearsal
+
+
+def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
+    for topic_id, topic in topics.items():
+        yield from ((topic, (topic_id, number)) for number in range(len(topic.partitions)))
+
+
+def _seen(
+    topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None, *, is_declared: bool
+) -> SeenBounds | None:
+    """None unless the current leader has told its bounds."""
+    if led is None or not led.HasField("bounds"):
+        return None
+    bounds, epochs = led.bounds, list(led.bounds.latest_epochs)
+    if bounds.leader_epoch < topic.partitions[led.partition].leader_epoch:
+        return None
+    highest = None
+    if is_declared and bounds.HasField("highest_log_start_offset"):
+        # The manager has yet to apply a start that it has recorded.
+        recorded = min(stored.log_start_offset, bounds.high_watermark) if stored else 0
+        highest = max(bounds.highest_log_start_offset, recorded)
+    return SeenBounds(
+        start_offset=led.log_start_offset,
+        highest_start_offset=highest,
+        high_watermark=bounds.high_watermark,
+        end_offset=bounds.log_end_offset,
+        leader_epoch=bounds.leader_epoch,
+        latest_epochs=list(zip(epochs[::2], epochs[1::2], strict=True)),
+        gaps=[gap_from_pb(each) for each in topic.gaps if each.partition == led.partition],
+        allows_unclean_election=is_true(topic.configs, UNCLEAN_ELECTION),
+        is_expiration_paused=is_true(topic.configs, EXPIRATION_PAUSED),
+    )

@@ -1,0 +1,149 @@
+"""The last known bounds of each log. A partition without a row has the default `KnownBounds`, in version 0.
+
+Statements that change several rows take them in key order.
+"""
+
+import json
+import uuid
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis, KnownBounds, Loss, Move
+from sqlalchemy import Row, select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.tables import partition_bounds
+from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds
+
+PAGE: Final = 1_000
+
+_LIST: Final = text(f"""
+SELECT b.* FROM partition_bounds b
+WHERE (topic_id, partition) > (:topic_id, :partition) AND (:topic = '' OR topic_id = (SELECT topic_id FROM topic WHERE name = :topic))
+ORDER BY topic_id, partition LIMIT {PAGE}
+""")
+_GIVEN: Final = "jsonb_populate_recordset(NULL::partition_bounds, CAST(:rows AS jsonb)) n"
+_RECORD: Final = text(f"""
+INSERT INTO partition_bounds AS b SELECT n.* FROM {_GIVEN} JOIN topic_partition USING (topic_id, partition)
+WHERE n.version = 1 OR EXISTS (SELECT FROM partition_bounds x WHERE (x.topic_id, x.partition) = (n.topic_id, n.partition))
+ORDER BY topic_id, partition
+ON CONFLICT (topic_id, partition) DO UPDATE
+SET (start_offset, end_offset, leader_epoch, basis, losses, version)
+  = (excluded.start_offset, excluded.end_offset, excluded.leader_epoch, excluded.basis, excluded.losses, excluded.version)
+WHERE b.version = excluded.version - 1
+""")
+_WITH_LOSSES: Final = text(
+    f"SELECT b.* FROM {_GIVEN} JOIN partition_bounds b USING (topic_id, partition) WHERE b.losses <> '[]'"
+)
+_DECLARE: Final = text(f"""
+INSERT INTO partition_bounds AS b (topic_id, partition, start_offset)
+SELECT topic_id, partition, max(n.start_offset) FROM {_GIVEN} JOIN topic_partition USING (topic_id, partition)
+GROUP BY 1, 2 ORDER BY 1, 2
+ON CONFLICT (topic_id, partition) DO UPDATE SET start_offset = excluded.start_offset, version = b.version + 1
+WHERE b.start_offset < excluded.start_offset
+""")
+_BEGIN: Final = text(f"""
+INSERT INTO partition_bounds (topic_id, partition, basis)
+SELECT topic_id, partition, '{Basis.DECLARED}' FROM topic_partition
+WHERE topic_id = ANY(:topic_ids) AND NOT EXISTS (SELECT FROM broker WHERE '{DECLARED_STARTS_FEATURE}' <> ALL (features))
+""")
+# No replica has deleted more than was copied. With the metadata topic that is not known here, so the audit also looks anew.
+_GIVE_UP_REMOTE: Final = text("""
+INSERT INTO partition_bounds AS b (topic_id, partition, start_offset)
+SELECT topic_id, partition, coalesce((
+  SELECT highest_offset + 1 FROM remote_log_epoch e WHERE (e.topic_id, e.partition) = (p.topic_id, p.partition)
+  ORDER BY leader_epoch DESC LIMIT 1), 0)
+FROM topic_partition p WHERE topic_id = :topic_id ORDER BY partition
+ON CONFLICT (topic_id, partition) DO UPDATE
+SET start_offset = greatest(b.start_offset, excluded.start_offset), basis = excluded.basis, version = b.version + 1
+""")
+_FORGET: Final = text("""
+DELETE FROM partition_bounds b
+WHERE NOT EXISTS (SELECT FROM topic_partition p WHERE (p.topic_id, p.partition) = (b.topic_id, b.partition))
+""")
+
+
+async def list_bounds(
+    connection: AsyncConnection, topic: str, after: StoredBounds | None
+) -> list[StoredBounds]:
+    """One page, of a topic name or of all."""
+    values = {
+        "topic": topic,
+        "topic_id": to_uuid(after.topic_id) if after else uuid.UUID(int=0),
+        "partition": after.partition if after else -1,
+    }
+    return list(map(_stored, await connection.execute(_LIST, values)))
+
+
+async def record_bounds(
+    connection: AsyncConnection, bounds: Sequence[StoredBounds]
+) -> list[StoredBounds]:
+    """See `RecordKnownBounds`."""
+    rows = _given(
+        [
+            each.known._asdict()
+            | {
+                "topic_id": to_uuid(each.topic_id),
+                "partition": each.partition,
+                "version": each.version + 1,
+            }
+            for each in bounds
+        ]
+    )
+    await connection.execute(_RECORD, rows)
+    return list(map(_stored, await connection.execute(_WITH_LOSSES, rows)))
+
+
+async def declare_starts(connection: AsyncConnection, starts: Sequence[DeclaredStart]) -> None:
+    """See `DeclareLogStarts`."""
+    rows = [
+        {"topic_id": to_uuid(topic_id), "partition": partition, "start_offset": offset}
+        for topic_id, partition, offset in starts
+    ]
+    await connection.execute(_DECLARE, _given(rows))
+
+
+async def accept_losses(
+    connection: AsyncConnection, topic_id: uuid.UUID, partitions: Collection[int]
+) -> None:
+    """Ends the findings of some partitions. Idempotent."""
+    columns = partition_bounds.c
+    query = (
+        select(partition_bounds)
+        .where(columns.topic_id == topic_id, columns.losses != [])
+        .order_by(columns.partition)
+        .with_for_update()
+    )
+    found = map(_stored, await connection.execute(query))
+    accepted = [
+        each._replace(known=each.known.accepted()) for each in found if each.partition in partitions
+    ]
+    await record_bounds(connection, accepted)
+
+
+async def begin_bounds(connection: AsyncConnection, topic_ids: Sequence[uuid.UUID]) -> None:
+    """For new topics, whose logs begin at 0. So their starts are checked even before the first audit."""
+    await connection.execute(_BEGIN, {"topic_ids": topic_ids})
+
+
+async def give_up_remote_part(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
+    """Lets the starts of a topic rise, because its owner has disabled tiering."""
+    await connection.execute(_GIVE_UP_REMOTE, {"topic_id": topic_id})
+
+
+async def forget_other_bounds(connection: AsyncConnection) -> None:
+    """Removes those of partitions that do not exist."""
+    await connection.execute(_FORGET)
+
+
+def _given(rows: Sequence[Mapping[str, object]]) -> dict[str, str]:
+    return {"rows": json.dumps(rows, default=str)}
+
+
+def _stored(row: Row[Any]) -> StoredBounds:
+    losses = tuple(Loss(Move(move), *numbers) for move, *numbers in row.losses)
+    known = KnownBounds(
+        row.start_offset, row.end_offset, row.leader_epoch, Basis(row.basis), losses
+    )
+    return StoredBounds(from_uuid(row.topic_id), row.partition, row.version, known)

@@ -1,0 +1,71 @@
+"""Log starts are declared before records are deleted, and later if the metadata service is down."""
+
+import asyncio
+
+from aquifer_broker.cluster.start_declarations import StartDeclarations
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.manager import LogManager
+from aquifer_core.errors import UnavailableError
+from aquifer_core.ids import TopicIdPartition
+from fixtures.broker.logs import TOPIC_ID, client_batch
+from fixtures.polling import eventually
+
+WHERE = TopicIdPartition(TOPIC_ID, "t", 0)
+
+
+async def test_retention_deletes_only_what_it_has_declared(tmp_path):
+    declared = []
+
+    async def add_segment():
+        await log.append(client_batch(1), leader_epoch=0)
+        await log.roll_active()
+
+    async def declare(starts):
+        declared.append((log.log_start_offset, *starts))
+        if len(declared) == 1:
+            await add_segment()
+
+    async with LogManager([tmp_path], broker_id=1, cluster_id="c", declare_starts=declare) as logs:
+        log = await logs.open_log(WHERE, LogConfig(retention_ms=-1))
+        log.set_replicated(False)
+        await add_segment()
+        await add_segment()
+        log.update_config(LogConfig(retention_ms=-1, retention_bytes=0))
+
+        while await log.apply_local_retention():
+            assert log.log_start_offset <= declared[-1][1][1]
+
+    assert declared[0] == (0, (WHERE, 2))
+    assert declared[-1] == (2, (WHERE, 3))
+
+
+async def test_concurrent_declarations_share_a_call_and_wait_for_it():
+    calls = []
+
+    async def send(starts):
+        await asyncio.sleep(0)
+        calls.append(len(starts))
+
+    declarations = StartDeclarations(send, wait_s=60)
+    async with declarations.loop:
+        partitions = [TopicIdPartition(TOPIC_ID, "t", number) for number in range(1500)]
+        await asyncio.gather(*(declarations.declare([(each, 1)]) for each in partitions))
+
+        assert calls == [1000, 500]
+
+
+async def test_an_outage_delays_the_declaration_but_not_the_deletion():
+    is_up, recorded = asyncio.Event(), []
+
+    async def send(starts):
+        if not is_up.is_set():
+            raise UnavailableError("the metadata service is down")
+        recorded.extend(starts)
+
+    declarations = StartDeclarations(send, wait_s=600)
+    async with declarations.loop:
+        for offset in (5, 9, 7):
+            await declarations.declare([(WHERE, offset)])
+        is_up.set()
+
+        assert await eventually(lambda: recorded) == [(WHERE, 9)]
