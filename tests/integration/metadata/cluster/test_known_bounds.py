@@ -12,10 +12,12 @@ from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import BoundsAudit
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.domain.recovery.ports import RestoreOptions
+from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.known_bounds import declare_log_starts
 from contract.remote_log_metadata.steps import FINISHED, brought_to
@@ -72,6 +74,15 @@ async def test_a_new_topic_is_checked_from_its_first_audit_and_acceptance_record
     await cluster.accept()
     assert await cluster.audit(12, 30, (0, 12, 1, 13)) == []
     assert not (await snapshot(cluster.stub)).snapshot.topics[0].gaps
+
+
+async def test_a_loss_is_reported_while_no_leader_answers(cluster):
+    await cluster.create()
+    await cluster.audit(12, 15)
+    surveyor = Surveyor(cluster.channel, GrpcRemoteLogMetadataManager(), connect)
+
+    for topic, codes in {"": ["log_start_rose"], "t": ["log_start_rose"], "other": []}.items():
+        assert [each.code for each in (await surveyor.survey(topic)).findings] == codes
 
 
 async def test_idle_partitions_change_neither_database_nor_manifest(cluster, metadata_database):

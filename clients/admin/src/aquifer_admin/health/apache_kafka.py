@@ -22,6 +22,7 @@ from aquifer_admin.apache.view import (
 )
 from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.health.audit import Audit
+from aquifer_admin.health.early_deletions import early_deletion_findings
 from aquifer_admin.health.replicas import replica_findings, unhealthy_partitions
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
@@ -75,6 +76,7 @@ async def audit_apache(
         for key, found in holes.items()
         if found
     ]
+    findings += await early_deletion_findings(session.metadata, view)
     return Audit(findings=findings, partitions=len(logs), age_ms=0)
 
 

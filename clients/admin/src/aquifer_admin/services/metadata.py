@@ -66,6 +66,9 @@ class Metadata(Peer):
         self.list_stored_offsets = Stream(
             self, audit.ListStoredOffsets, audit_pb2.ListStoredOffsetsRequest
         )
+        self.list_early_deletions = Unary(
+            self, audit.ListEarlyDeletions, audit_pb2.ListEarlyDeletionsRequest
+        )
         self.accept_gaps = Unary(self, audit.AcceptGaps, audit_pb2.AcceptGapsRequest)
 
         cluster_metadata = ClusterMetadataServiceStub(self.channel)

@@ -70,6 +70,7 @@ class FindingCode(StrEnum):
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. Run `aquifer kafka check`. A warning if it never has."
     KAFKA_SETTING = "kafka_setting", "error", "`aquifer kafka check` found a setting that stops tiering. The finding has the line to add. A warning if it only harms."
     SEGMENTS_LEFT = "segments_left", "warning", "Apache Kafka has deleted a topic or disabled its tiering, and its segments remain. The finding has the command that removes them."
+    SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", "Apache Kafka has deleted segments well within their retention time in the last day. Unless that was meant, look in the trash."
     SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow its source, or its brokers have stopped reporting. The finding has the cause."
     REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern. Correct the pattern, or enable tiering."
     # fmt: on

@@ -1,6 +1,6 @@
 """The operations behind `AuditService`."""
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -36,6 +36,15 @@ class DeclaredStart(NamedTuple):
     offset: int
 
 
+class EarlyDeletion(NamedTuple):
+    """See the message of this name."""
+
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int
+    end_offset: int
+
+
 class AuditStore(Protocol):
     """Errors are those of the matching RPCs."""
 
@@ -55,3 +64,8 @@ class AuditStore(Protocol):
 
     async def declare_starts(self, starts: Sequence[DeclaredStart]) -> None:
         """Raises the offsets up to which log starts may rise."""
+
+    async def early_deletions(
+        self, retention_ms: Mapping[KafkaUuid, int]
+    ) -> Sequence[EarlyDeletion]:
+        """Of the topics whose retention times are given."""

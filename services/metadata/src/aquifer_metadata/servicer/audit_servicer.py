@@ -82,6 +82,19 @@ class AuditServicer(AuditServiceServicer):
         await self._store.declare_starts(starts)
         return pb.DeclareLogStartsResponse()
 
+    async def ListEarlyDeletions(
+        self, request: pb.ListEarlyDeletionsRequest, context: object
+    ) -> pb.ListEarlyDeletionsResponse:
+        found = await self._store.early_deletions(
+            {uuid_from_pb(key, "retention_ms"): each for key, each in request.retention_ms.items()}
+        )
+        return pb.ListEarlyDeletionsResponse(
+            partitions=[
+                pb.EarlyDeletion(**each._asdict() | {"topic_id": str(each.topic_id)})
+                for each in found
+            ]
+        )
+
 
 def _to_pb(stored: StoredBounds) -> pb.KnownBounds:
     return bounds_to_pb(str(stored.topic_id), stored.partition, stored.version, stored.known)

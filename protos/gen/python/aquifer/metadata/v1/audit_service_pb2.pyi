@@ -428,3 +428,105 @@ class DeclareLogStartsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeclareLogStartsResponse: _TypeAlias = DeclareLogStartsResponse  # noqa: Y015
+
+@_typing.final
+class ListEarlyDeletionsRequest(_message.Message):
+    """Selects topics."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class RetentionMsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    RETENTION_MS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def retention_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The retention time by topic id; negative: unlimited."""
+
+    def __init__(
+        self,
+        *,
+        retention_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["retention_ms", b"retention_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEarlyDeletionsRequest: _TypeAlias = ListEarlyDeletionsRequest  # noqa: Y015
+
+@_typing.final
+class ListEarlyDeletionsResponse(_message.Message):
+    """What was deleted early."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___EarlyDeletion]:
+        """At most 1,000 partitions, by topic id and number."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___EarlyDeletion] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEarlyDeletionsResponse: _TypeAlias = ListEarlyDeletionsResponse  # noqa: Y015
+
+@_typing.final
+class EarlyDeletion(_message.Message):
+    """The early deletions of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    start_offset: _builtins.int
+    """The first offset of the segments."""
+    end_offset: _builtins.int
+    """The offset after their last."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EarlyDeletion: _TypeAlias = EarlyDeletion  # noqa: Y015

@@ -63,6 +63,11 @@ class AuditServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.FromString,
                 _registered_method=True)
+        self.ListEarlyDeletions = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/ListEarlyDeletions',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
+                _registered_method=True)
 
 
 class AuditServiceServicer:
@@ -122,6 +127,16 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListEarlyDeletions(self, request, context):
+        """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
+        the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AuditServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -149,6 +164,11 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.DeclareLogStarts,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.SerializeToString,
+            ),
+            'ListEarlyDeletions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEarlyDeletions,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -290,6 +310,33 @@ class AuditService:
             '/aquifer.metadata.v1.AuditService/DeclareLogStarts',
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.DeclareLogStartsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEarlyDeletions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/ListEarlyDeletions',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,6 +67,12 @@ class AuditServiceStub:
     Errors:
     * `INVALID_ARGUMENT`: an offset is negative.
     """
+    ListEarlyDeletions: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.ListEarlyDeletionsRequest, _audit_service_pb2.ListEarlyDeletionsResponse]
+    """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
+    the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class AuditServiceAsyncStub(AuditServiceStub):
@@ -106,6 +112,12 @@ class AuditServiceAsyncStub(AuditServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT`: an offset is negative.
+    """
+    ListEarlyDeletions: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.ListEarlyDeletionsRequest, _audit_service_pb2.ListEarlyDeletionsResponse]  # type: ignore[assignment]
+    """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
+    the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+    Errors: none beyond the service's.
     """
 
 class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -173,6 +185,18 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT`: an offset is negative.
+        """
+
+    @_abc_1.abstractmethod
+    def ListEarlyDeletions(
+        self,
+        request: _audit_service_pb2.ListEarlyDeletionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.ListEarlyDeletionsResponse, _abc.Awaitable[_audit_service_pb2.ListEarlyDeletionsResponse]]:
+        """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
+        the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+        Errors: none beyond the service's.
         """
 
 def add_AuditServiceServicer_to_server(servicer: AuditServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

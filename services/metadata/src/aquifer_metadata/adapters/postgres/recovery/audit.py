@@ -2,14 +2,14 @@
 
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.state import RemotePartitionDeleteState
+from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import Row, delete, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -21,7 +21,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
-from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds, StoredOffsets
+from aquifer_metadata.domain.audit import DeclaredStart, EarlyDeletion, StoredBounds, StoredOffsets
 
 _PAGE: Final = 500
 _AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
@@ -56,6 +56,19 @@ DELETE FROM offset_gap g WHERE NOT EXISTS (
 OR accepted AND end_offset <= (
   SELECT earliest_log_offset FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition))
 """)
+_EARLY_DELETIONS: Final = text(f"""
+WITH clock AS (SELECT (extract(epoch FROM now()) * 1000)::bigint AS now_ms)
+SELECT topic_id, partition, min(s.start_offset), max(s.end_offset) + 1
+FROM remote_log_segment_event e
+JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:retention_ms AS bigint[])) t(topic_id, retention_ms) USING (topic_id),
+  clock, jsonb_to_record(e.gone_segment) s(start_offset bigint, end_offset bigint, max_timestamp_ms numeric)
+WHERE e.sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
+  AND e.gone_segment IS NOT NULL AND e.timestamp_ms > now_ms - 86400000
+  AND (retention_ms < 0 OR e.timestamp_ms - max_timestamp_ms < retention_ms / 2 AND now_ms - max_timestamp_ms < retention_ms)
+  AND EXISTS (SELECT FROM remote_log_segment_event f
+              WHERE f.segment_id = e.segment_id AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+GROUP BY 1, 2 ORDER BY 1, 2 LIMIT 1000
+""")
 
 
 class SqlAuditStore:
@@ -81,6 +94,20 @@ class SqlAuditStore:
             if len(rows) < _PAGE:
                 return
             values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
+
+    async def early_deletions(
+        self, retention_ms: Mapping[KafkaUuid, int]
+    ) -> Sequence[EarlyDeletion]:
+        values = {
+            "topic_ids": list(map(to_uuid, retention_ms)),
+            "retention_ms": list(retention_ms.values()),
+        }
+
+        async def work(connection: AsyncConnection) -> list[EarlyDeletion]:
+            rows = await connection.execute(_EARLY_DELETIONS, values)
+            return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
+
+        return await self._database.read(work)
 
     async def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
         listing, last = partial(log_bounds.list_bounds, topic=topic), None
