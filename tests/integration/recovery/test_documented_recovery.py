@@ -295,3 +295,25 @@ async def test_the_most_complete_replica_leads(cluster, complete_replica_survive
     for topic, records in {"orders": RECORDS * 2, "plain": plain}.items():
         assert await cluster.produce(topic, [b"new"]) == [len(records)]
         assert await cluster.read(topic, len(records) + 1) == [*records, b"new"]
+
+
+async def test_a_broker_copies_again_what_the_store_has_only_a_manifest_of(cluster):
+    await cluster.start(1)
+    await fill(cluster, "orders", TIERED)
+    log = log_of(cluster, "orders")
+    await log.roll_active()
+    await eventually(lambda: log.offsets.highest_offset_in_remote_storage == 49)
+    await commit(cluster, 1)
+    await cluster.stop()
+    await cluster.lose_database()
+    sorted(cluster.store.glob("orders-*/0/*.log"))[-1].unlink()
+
+    assert (await cluster.json(REBUILD, exit_code=1))["await"] == 1
+    await cluster.start(1)
+    await cluster.until_errors("offsets_missing")
+    await eventually(lambda: log_of(cluster, "orders").highest_offset_in_remote_storage == 49)
+    await eventually(lambda: cluster.json("aquifer scrub orders --heal"), interval_s=0.5)
+    await cluster.until_errors()
+    await cluster.json("aquifer topics alter orders --set local.retention.ms=1")
+    await eventually(lambda: log_of(cluster, "orders").local_log_start_offset == 50)
+    assert await cluster.read("orders", 50) == RECORDS

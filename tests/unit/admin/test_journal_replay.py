@@ -188,7 +188,7 @@ def test_log_append_time_is_that_of_the_file(spool):
         ([(20, 29)], 0, True, (0, 0, -1, [])),
         ([(0, 9), (20, 29)], 0, False, (0, 30, 3, [range(10, 20)])),
         ([(0, 9), (20, 29)], 20, False, (20, 30, 3, [])),
-        ([(20, 29)], 5, False, (20, 30, 3, [range(5, 20)])),
+        ([(20, 29)], 5, False, (5, 30, 3, [range(5, 20)])),
     ],
 )
 def test_the_journal_takes_over_after_the_segments_or_at_a_gap_that_it_can_fill(

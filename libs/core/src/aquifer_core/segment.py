@@ -47,6 +47,8 @@ class SegmentRewrite:
         deleted_below: batches below this log start offset were left out.
         compacted_below: no earlier record has the key of a record below this offset; 0 if it was never compacted.
         next_horizon_ms: when its first tombstone or marker may be removed; -1 if none waits.
+        erased_after: the partition's generation before the last round that removed a tombstone or marker from it; 0 if none did.
+            Only its manifest has this.
     """
 
     generation: int = 0
@@ -55,6 +57,7 @@ class SegmentRewrite:
     deleted_below: int = 0
     compacted_below: int = 0
     next_horizon_ms: int = -1
+    erased_after: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,10 @@ import builders
 import grpc
 import psycopg
 import pytest
+from aquifer.common.v1.health_pb2 import Gap
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest, ReviseGapsRequest
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.capabilities.segment_replacement import Replacement
@@ -292,3 +295,33 @@ async def test_a_compacted_topic_that_returns_without_its_policy_deletes_nothing
     configs = COORDINATED | {"retention.ms": "1000"}
     back = await create(partition.stub, "t", topic_id=str(partition.tip.topic_id), configs=configs)
     assert back.topic.configs["aquifer.expiration.paused"] == "true"
+
+
+async def test_nothing_is_compacted_while_a_gap_is_not_accepted(partition, metadata_channel):
+    audit, topic_id = AuditServiceStub(metadata_channel), str(partition.tip.topic_id)
+
+    def gap(start, end):
+        return [Gap(partition=0, start_offset=start, end_offset=end)]
+
+    async def revise(**fields):
+        await call_unary(audit.ReviseGaps, ReviseGapsRequest(topic_id=topic_id, **fields))
+
+    async def obstacle():
+        return await partition.metadata.replacement_obstacle(partition.tip, compacts=True)
+
+    assert not await obstacle()
+    await revise(lost=gap(20, 30))
+    await revise(found=gap(20, 25))
+    assert "offset 25 is missing" in await obstacle()
+    await revise(found=gap(0, 99))
+    assert not await obstacle()
+    with pytest.raises(InvalidRequestError):
+        await revise(lost=gap(5, 5))
+
+    await partition.move(partition.inputs[1], DELETING)
+    with pytest.raises(PreconditionError, match="offset 10 is missing"):
+        await partition.begun(20, 29, {1: 20}, partition.inputs[2:], compacts=True)
+    assert not await partition.obstacle()
+    await call_unary(audit.AcceptGaps, AcceptGapsRequest(topic_id=topic_id, gaps=gap(10, 20)))
+    await revise(found=gap(10, 20))
+    assert not await obstacle()

@@ -12,6 +12,7 @@ from aquifer_core.errors import (
     CorruptSegmentError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.segment import SegmentRewrite
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.manifest.codec import encode_abandoned
 from aquifer_storage.domain.remote_storage import RemoteStorage
@@ -137,3 +138,14 @@ async def test_a_manifest_is_no_proof_of_its_data(
         each.metadata.segment_id: each.missing_keys async for each in storage.list_stored_segments()
     }
     assert listed == {small.segment_id: (), large.segment_id: (key,)}
+
+
+@pytest.mark.parametrize("erased_after", [0, 7])
+async def test_a_manifest_says_whether_compaction_has_removed_tombstones(
+    storage: RemoteStorage, erased_after: int
+) -> None:
+    segment = builders.segment(size_bytes=SMALL)
+    rewrite = SegmentRewrite(generation=9, erased_after=erased_after)
+    metadata = replace(segment.metadata, rewrite=rewrite)
+    await storage.copy_log_segment_data(metadata, segment.data)
+    assert (await storage.describe_segment(metadata)).metadata.rewrite.erased_after == erased_after

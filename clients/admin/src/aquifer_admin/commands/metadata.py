@@ -47,6 +47,7 @@ _PARTITION = (
     Column(key="known", header="KNOWN", justify="right"),
     Column(key="superseded", header="SUPERSEDED", justify="right"),
     Column(key="retire", header="RETIRE", justify="right"),
+    Column(key="incomplete", header="INCOMPLETE", justify="right", bad=bool),
     Column(key="add_bytes", header="BYTES TO ADD", show=as_bytes, justify="right"),
     Column(key="past_retention", header="PAST RETENTION", justify="right", bad=bool),
     Column(key="gaps", header="GAPS", wraps=True, bad=bool),
@@ -60,6 +61,24 @@ _JOURNAL = (
     Column(key="open_transactions", header="OPEN TRANSACTIONS", justify="right", bad=bool),
     _PARTITION[-1],
 )
+_REACH = (
+    _PARTITION[0],
+    _PARTITION[2],
+    Column(key="readable_until_offset", header="READABLE UNTIL", justify="right"),
+    Column(key="readable_until_ms", header="ITS TIME", show=as_time),
+    Column(key="newest_ms", header="NEWEST RECORD", show=as_time),
+    _PARTITION[-1],
+)
+_UNUSED = (
+    _PARTITION[0],
+    _PARTITION[2],
+    Column(key="offsets", header="OFFSETS"),
+    Column(key="action", header="ACTION"),
+    Column(key="cause", header="CAUSE", wraps=True, bad=bool),
+)
+_UNUSED_CAPTION = "What has not arrived may still do so; see docs/operate/lost-region.md."
+_STALE = (_PARTITION[0], _PARTITION[2], Column(key="stale_files", header="WAL FILES", wraps=True))
+_STALE_CAPTION = "Their brokers failed before the commit, and later writes were acknowledged. To append them after those, give --keep-stale with the first --apply."
 _DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
 _DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
 _CLUSTER = (
@@ -118,11 +137,17 @@ async def rebuild(
             help="Id of a broker of the recovered cluster; repeat for each. Default: all known.",
         ),
     ] = None,
+    keep_stale: Annotated[
+        bool,
+        typer.Option(
+            "--keep-stale", help="Also append uncommitted batches that later writes have overtaken."
+        ),
+    ] = False,
 ) -> Report:
     """Restore a lost or outdated database from the object store: segments, topics, settings, group offsets and the journal.
 
     Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
-    `aquifer metadata confirm`. May be repeated. Exit code 1 if an object is corrupt, a segment is rejected or a coordinated
+    `aquifer metadata confirm`. May be repeated. Exit code 1 if an object is corrupt, a segment is rejected or lacks its data, or a coordinated
     partition has a gap; the rest is restored.
     Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
@@ -135,6 +160,7 @@ async def rebuild(
             segments_only=segments_only,
             cluster_id=cluster_id,
             brokers=brokers or (),
+            keep_stale=keep_stale,
             progress=progress,
         )
         run = procedure.apply if write else procedure.preview
@@ -182,6 +208,14 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         asdict(each) | {"gaps": list(map(offsets_text, each.gaps))}
         for each in (journal.partitions if journal else ())
     ]
+    reach = [asdict(each) | {"gaps": list(map(offsets_text, each.gaps))} for each in outcome.reach]
+    unused = [
+        _unused_row(key, each)
+        for key, segments in planned.items()
+        for each in segments
+        if each.is_lacking or each.stored.missing_keys
+    ]
+    stale = [each for each in logs if each["stale_files"]]
     failed = not outcome.is_complete
     cluster = None if restore is None else _cluster_row(restore)
     others = [
@@ -196,6 +230,8 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         "damage": holdings.damage,
         "refused": refusals,
         "partitions": rows,
+        "reach": reach,
+        "unused_segments": unused,
         "other_topics": others,
         "cluster": cluster,
         "journal": journal
@@ -211,6 +247,13 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
             if damage
             else []
         ),
+        *(
+            [table("Stale batches left out", _STALE, stale, caption=_STALE_CAPTION)]
+            if stale
+            else []
+        ),
+        *([table("Unusable segments", _UNUSED, unused, caption=_UNUSED_CAPTION)] if unused else []),
+        *([table("How far the store reaches", _REACH, reach)] if reach else []),
         *([table("Refused", _REFUSED, refusals)] if refusals else []),
         *([table("Other topics", _OTHER, others, caption=_OTHER_CAPTION)] if others else []),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
@@ -247,6 +290,21 @@ def _cluster_row(restore: ClusterRestore) -> Document:
     }
 
 
+def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
+    missing = list(segment.stored.missing_keys)
+    return {
+        "topic": key[0],
+        "partition": key[2],
+        "segment_id": segment.metadata.segment_id.id,
+        "offsets": offsets_text(segment.offsets),
+        "action": str(segment.action),
+        "missing_keys": missing,
+        "cause": f"missing or of another size: {', '.join(missing)}"
+        if missing
+        else "it could return a key that compaction has erased",
+    }
+
+
 def _partition_row(
     key: PartitionKey, segments: Sequence[PlannedSegment], restore: ClusterRestore | None
 ) -> Document:
@@ -259,6 +317,7 @@ def _partition_row(
         "start_offset": min(each.metadata.start_offset for each in segments),
         "end_offset": max(each.metadata.end_offset for each in segments),
         **{str(action): counts[action] for action in Action},
+        "incomplete": sum(bool(each.stored.missing_keys) for each in segments),
         "add_bytes": sum(
             each.metadata.segment_size_bytes for each in segments if each.action is Action.ADD
         ),

@@ -9,6 +9,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, topic_in
 from aquifer_admin.cluster.managed import find_manager
@@ -76,7 +77,10 @@ async def _preview(
             run = await manager.preview_task(
                 topic_id_partition=tip, type=manager_pb2.TASK_TYPE_EXPIRATION
             )
-            remote = [each.segment for each in run.actions]
+            # A replaced segment goes only once its records are seen in others, so retention takes nothing with it.
+            remote = [
+                each.segment for each in run.actions if each.segment.broker_id != REPLACED_BROKER_ID
+            ]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)
     ends = [each.end_offset for each in remote] + ([local.end_offset] if local.segments else [])

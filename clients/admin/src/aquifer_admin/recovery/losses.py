@@ -1,7 +1,7 @@
 """Works out what lost WAL files cost, and records the losses that an operator accepts."""
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +19,8 @@ from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 from aquifer_admin.health.audit import read_audit
 from aquifer_admin.health.processes import service_findings, service_row
+from aquifer_admin.recovery.clients import Clients
+from aquifer_admin.recovery.recorded_gaps import find_arrived, revise_gaps
 from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.files import DamagedFile, scrub_wal
 
@@ -89,6 +91,21 @@ class TopicLosses:
                 losses.append(LostRecords(damage=damage, offsets=lost))
                 self._in_files += [Gap(number, each.start, each.stop) for each in lost]
         return losses
+
+    async def forget_arrived(self, damaged: Sequence[LostRecords] | None) -> None:
+        """Takes back the recorded gaps whose objects have arrived. `damaged` is the result of `damaged_files`."""
+        clients, coordinated = Clients.of(self._session), is_coordinated(self._topic.configs)
+        for number, where in self._partitions.items():
+            gaps = [
+                gap_from_pb(each).offsets
+                for each in self._topic.gaps
+                if each.partition == number and not each.accepted
+            ]
+            lost = [each.offsets for each in damaged or () if each.damage.partition == number]
+            if gaps and None not in lost:
+                found = await find_arrived(clients, where, gaps, has_wal_files=coordinated)
+                found = without(found, (each for some in lost for each in some or ()))
+                await revise_gaps(clients.metadata, self._topic.topic_id, number, "found", found)
 
     async def accept(self) -> None:
         """Records what the audit and `damaged_files` find."""

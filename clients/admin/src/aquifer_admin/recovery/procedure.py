@@ -4,14 +4,18 @@
 is completed by planning and applying it again.
 """
 
+from collections import defaultdict
 from collections.abc import Container, Mapping, Sequence
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from aquifer.common.v1.segment_pb2 import StoredSegment
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.health.findings import Finding
+from aquifer_rpc.audit_evidence import gaps_by_partition
+from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.request_context import despite_outdated_database
 
 from aquifer_admin.health.audit import audit_database
@@ -24,8 +28,25 @@ from aquifer_admin.recovery.database import complete_segment_rebuild
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
 from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
-from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegments, by_partition
-from aquifer_admin.recovery.rebuilding import Holdings, plan_segments, read_holdings, write_segments
+from aquifer_admin.recovery.reach import Reach, Settled, find_reach
+from aquifer_admin.recovery.rebuild_plan import (
+    Action,
+    PartitionKey,
+    PlannedSegments,
+    by_partition,
+    find_losses,
+)
+from aquifer_admin.recovery.rebuilding import (
+    AcceptedGaps,
+    Holdings,
+    plan_segments,
+    read_holdings,
+    write_segments,
+)
+from aquifer_admin.recovery.recorded_gaps import revise_gaps
+from aquifer_admin.services.metadata import Metadata
+
+_LISTING_S = 300.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +60,7 @@ class Plan:
         ownership: By topic id; empty if no cluster was chosen.
         restore: None if only segments are restored.
         metadata_topic: The one that PostgreSQL replaces.
+        keep_stale: Append the batches that a later write has overtaken, too.
     """
 
     topic: str | None
@@ -48,6 +70,8 @@ class Plan:
     ownership: Mapping[str, Ownership]
     restore: ClusterRestore | None
     metadata_topic: TopicInfo | None
+    accepted: AcceptedGaps
+    keep_stale: bool = False
 
     @property
     def other_topics(self) -> list[tuple[str, str, Ownership]]:
@@ -61,7 +85,11 @@ class Plan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """What a rebuild did, or would do. `refused` has the reasons by segment id."""
+    """What a rebuild did, or would do. `refused` has the reasons by segment id.
+
+    Attributes:
+        losses: The offsets of segments that cannot be used, in the partitions that are not coordinated.
+    """
 
     plan: Plan
     segments: PlannedSegments
@@ -69,12 +97,15 @@ class Outcome:
     restore: ClusterRestore | None
     journal: RebuiltJournal | None
     findings: Sequence[Finding]
+    losses: Mapping[PartitionKey, Sequence[range]]
+    reach: Sequence[Reach]
 
     @property
     def is_complete(self) -> bool:
         """Whether nothing was corrupt, refused or lost."""
         return not (
             self.refused
+            or self.losses
             or self.plan.holdings.damage
             or (self.journal and self.journal.damage)
             or (self.restore and self.restore.corrupt)
@@ -89,6 +120,7 @@ async def plan(
     segments_only: bool = False,
     cluster_id: str | None = None,
     brokers: Sequence[int] = (),
+    keep_stale: bool = False,
     progress: Progress = unobserved,
 ) -> Plan:
     """Reads the store and chooses the cluster. Writes nothing. The arguments are the options of `aquifer metadata rebuild`.
@@ -123,6 +155,7 @@ async def plan(
                 offline or brokers or state.outdated or chosen.result.source == "manifest"
             ):
                 restore = chosen
+        accepted = await _accepted_gaps(metadata, restore)
     return Plan(
         topic=topic,
         offline=offline,
@@ -131,7 +164,18 @@ async def plan(
         ownership=chosen.ownership if chosen else {},
         restore=restore,
         metadata_topic=replaced,
+        accepted=accepted,
+        keep_stale=keep_stale,
     )
+
+
+async def _accepted_gaps(metadata: Metadata, restore: ClusterRestore | None) -> AcceptedGaps:
+    """The database's, or for the coordinated partitions of a restore also the manifest's."""
+    recorded = gaps_by_partition(await metadata.snapshot())
+    found = {key: [x.offsets for x in gaps if x.accepted] for key, gaps in recorded.items()}
+    for log in restore.result.known_logs if restore else ():
+        found[log.topic_id, log.partition] = [gap_from_pb(x).offsets for x in log.accepted_gaps]
+    return found
 
 
 async def preview(clients: Clients, planned: Plan, progress: Progress = unobserved) -> Outcome:
@@ -140,6 +184,7 @@ async def preview(clients: Clients, planned: Plan, progress: Progress = unobserv
     with despite_outdated_database():
         await run.compare_segments(replaces_topic=planned.metadata_topic is not None)
         await run.rebuild_journal()
+        await run.find_settled()
     return run.outcome()
 
 
@@ -158,8 +203,10 @@ async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved
         await run.add_segments()
         await run.restore_cluster()
         await run.retry_refused_segments()
-        await run.complete_segments()
         await run.rebuild_journal()
+        await run.find_settled()
+        await run.record_losses()
+        await run.complete_segments()
         await run.audit()
     return run.outcome()
 
@@ -178,6 +225,7 @@ class _Run:
         self._refused: Mapping[str, str] = {}
         self._journal: RebuiltJournal | None = None
         self._findings: Sequence[Finding] = ()
+        self._settled: Settled = planned.accepted
 
     async def require_stopped(self) -> None:
         """Fails if the cluster runs on another database."""
@@ -196,6 +244,7 @@ class _Run:
             self._plan.segments,
             offline=self._plan.offline,
             replaces_topic=replaces_topic,
+            accepted=self._plan.accepted,
         )
 
     async def add_segments(self) -> None:
@@ -211,7 +260,10 @@ class _Run:
         """The restore may have cancelled the partition deletion that rejected them."""
         if self._restore is not None and self._refused:
             again = await plan_segments(
-                self._metadata, self._plan.segments, offline=self._plan.offline
+                self._metadata,
+                self._plan.segments,
+                offline=self._plan.offline,
+                accepted=self._plan.accepted,
             )
             self._refused = await write_segments(self._metadata, again, self._progress)
 
@@ -228,7 +280,11 @@ class _Run:
         async def list_again(topic: str) -> list[Segment]:
             stored = (await read_holdings(self._storage, topic, self._progress)).segments
             again = await plan_segments(
-                self._metadata, restore.without_foreign(stored), offline=True, replaces_topic=True
+                self._metadata,
+                restore.without_foreign(stored),
+                offline=True,
+                replaces_topic=True,
+                accepted=self._plan.accepted,
             )
             if not self._is_restored:
                 return _recorded(again, ())
@@ -240,7 +296,44 @@ class _Run:
             _recorded(self._segments, self._refused),
             list_again,
             self._progress,
+            lacking=[each for some in self._segments.values() for each in some if each.is_lacking],
+            keep_stale=self._plan.keep_stale,
         )
+
+    async def find_settled(self) -> None:
+        """Offsets below a log start are no loss. The deletion of their segments may have arrived only in part."""
+        if not any(map(find_losses, self._segments.values())):
+            return
+        settled = defaultdict(list, {key: list(each) for key, each in self._settled.items()})
+        for page in await self._metadata.list_stored_offsets.within(_LISTING_S)(
+            topic=self._plan.topic or ""
+        ):
+            for each in page.partitions:
+                where = each.topic_id_partition
+                settled[where.topic_id, where.partition].append(range(each.log_start_offset))
+        self._settled = settled
+
+    async def record_losses(self) -> None:
+        """Records the segments whose data may still arrive, and the gaps that fail the audit until then.
+
+        The journal has recorded its own gaps, and it decides which segments of its partitions it can do without.
+        """
+        losses, wanted = self._losses, self._journal.awaited if self._journal else set()
+        awaited = {
+            key: [
+                replace(each, action=Action.FINISH if each.has_row else Action.ADD)
+                for each in segments
+                if each.action is Action.AWAIT
+                and (key in losses or each.metadata.segment_id.id in wanted)
+            ]
+            for key, segments in self._segments.items()
+        }
+        if self._is_restored:
+            for (_, topic_id, partition), lost in losses.items():
+                await revise_gaps(self._metadata, topic_id, partition, "lost", lost)
+        if any(awaited.values()):
+            refused = await write_segments(self._metadata, awaited, self._progress)
+            self._refused = {**self._refused, **refused}
 
     async def audit(self) -> None:
         """Finds the offsets that are still missing."""
@@ -254,7 +347,27 @@ class _Run:
             restore=self._restore,
             journal=self._journal,
             findings=self._findings,
+            losses=self._losses,
+            reach=find_reach(self._recovered, self._journal, self._settled),
         )
+
+    @property
+    def _recovered(self) -> PlannedSegments:
+        """Without the topics that stay deleted."""
+        result = self._restore.result if self._restore else None
+        deleted = set(result.excluded_topic_ids) - set(result.topic_ids) if result else set()
+        return {key: each for key, each in self._segments.items() if key[1] not in deleted}
+
+    @property
+    def _losses(self) -> dict[PartitionKey, list[range]]:
+        logs = self._journal.partitions if self._journal else ()
+        coordinated = {(each.topic_id, each.partition) for each in logs}
+        return {
+            key: lost
+            for key, segments in self._recovered.items()
+            if key[1:] not in coordinated
+            and (lost := without(find_losses(segments), self._settled.get(key[1:], ())))
+        }
 
     @property
     def _is_restored(self) -> bool:
@@ -262,10 +375,13 @@ class _Run:
 
 
 def _recorded(planned: PlannedSegments, refused: Container[str]) -> list[Segment]:
-    return [
-        each.metadata
-        for segments in planned.values()
-        for each in segments
-        if each.action not in (Action.SUPERSEDED, Action.RETIRE)
-        and each.metadata.segment_id.id not in refused
-    ]
+    """One that metadata is deleting still shows where the log was, unless what replaced it cannot be read."""
+    recorded = []
+    for segments in planned.values():
+        losses = find_losses(segments)
+        for each in segments:
+            is_known = each.action is Action.KNOWN and not each.stored.missing_keys
+            is_usable = each.is_readable or (is_known and without([each.offsets], losses))
+            if is_usable and each.metadata.segment_id.id not in refused:
+                recorded.append(each.metadata)
+    return recorded

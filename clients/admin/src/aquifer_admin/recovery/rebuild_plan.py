@@ -7,9 +7,9 @@ from enum import StrEnum
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
-from aquifer_core.health.audit import OffsetEvidence, audit_offsets
-from aquifer_core.remote_log.replacement import outdated_segments
-from aquifer_rpc.convert import segment_metadata_from_pb
+from aquifer_core.cluster_metadata.gaps import merged, without
+
+from aquifer_admin.recovery.segment_choice import Choice, choose_segments
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
@@ -33,16 +33,24 @@ class Action(StrEnum):
     SUPERSEDED = "superseded"
     """Covered by another segment of the same lineage: skip it. A scrub deletes it."""
     RETIRE = "retire"
-    """Replaced by merging or compaction: record it as being deleted, which expiration completes."""
+    """Replaced by merging or compaction: record it as being deleted, which expiration completes.
+
+    So is an output that cannot be used while its inputs can. Later outputs then outrank it.
+    """
+    AWAIT = "await"
+    """Its data has not arrived, and nothing else has its offsets: record it, so that they are not given again."""
+    HOLD = "hold"
+    """It cannot be used, and nothing else has some of its offsets: leave it in the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedSegment:
-    """A stored segment and its planned action."""
+    """A stored segment and its planned action. `is_finished` says that metadata serves it already."""
 
     stored: segment_pb2.StoredSegment
     action: Action
     has_row: bool = False
+    is_finished: bool = False
 
     @property
     def is_known(self) -> bool:
@@ -53,6 +61,23 @@ class PlannedSegment:
     def metadata(self) -> segment_pb2.RemoteLogSegmentMetadata:
         """The segment as it was copied."""
         return self.stored.metadata
+
+    @property
+    def offsets(self) -> range:
+        """All that it spans."""
+        return range(self.metadata.start_offset, self.metadata.end_offset + 1)
+
+    @property
+    def is_lacking(self) -> bool:
+        """Whether its offsets belong to the log, but cannot be read from it."""
+        is_hollow = self.is_finished and bool(self.stored.missing_keys)
+        return is_hollow or self.action in (Action.AWAIT, Action.HOLD)
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether its data is in the store, and metadata serves it or will."""
+        is_served = self.is_finished or self.action in (Action.ADD, Action.FINISH)
+        return is_served and not self.stored.missing_keys
 
 
 PlannedSegments = Mapping[PartitionKey, Sequence[PlannedSegment]]
@@ -80,6 +105,7 @@ def plan_partition(
     now_ms: int,
     *,
     offline: bool = False,
+    accepted: Sequence[range] = (),
 ) -> list[PlannedSegment]:
     """Plans an action for each of the stored segments of one partition, in the order of their start offsets.
 
@@ -87,25 +113,32 @@ def plan_partition(
         stored: the partition's segments in the store.
         known: the partition's segments in metadata.
         offline: no broker node is running, so the database may be a backup and its rows out of date.
+        accepted: the partition's accepted gaps.
     """
     rows = {each.segment_id.id: each for each in known}
     kept = [each for each in known if each.state == FINISHED]
     if offline:
         stored_ids = {each.metadata.segment_id.id for each in stored}
         kept = [each for each in kept if each.segment_id.id in stored_ids]
-    outdated = _outdated(stored, rows, kept, offline)
-    kept = [each for each in kept if each.segment_id.id not in outdated]
+    new = [
+        each.metadata
+        for each in stored
+        if (row := rows.get(each.metadata.segment_id.id)) is None
+        or (offline and row.state == STARTED)
+    ]
+    choice = choose_segments(stored, kept, new, accepted, offline=offline)
+    new_ids = {each.segment_id.id for each in new}
+    kept = [each for each in kept if each.segment_id.id in choice.used]
     planned = []
     # For equal start offsets, the longer segment sorts first and supersedes the other.
     for each in sorted(stored, key=_longest_first):
-        metadata = each.metadata
-        row = rows.get(metadata.segment_id.id)
-        if metadata.segment_id.id in outdated:
-            # Metadata retires a finished one when its replacement is finished. A running manager knows its own.
-            is_left = row is None or (offline and row.state == STARTED)
-            action = Action.RETIRE if is_left else Action.KNOWN
+        metadata, name = each.metadata, each.metadata.segment_id.id
+        row = rows.get(name)
+        if name not in choice.used and name in new_ids:
+            action = _for_unused(each, choice, has_row=row is not None)
         elif row is not None:
-            action = _for_known(row, now_ms, offline)
+            # Metadata retires a finished one when its replacement is finished. A running manager knows its own.
+            action = Action.KNOWN if each.missing_keys else _for_known(row, now_ms, offline)
         elif not metadata.HasField("rewrite") and any(
             _supersedes(other, metadata) for other in kept
         ):
@@ -114,25 +147,25 @@ def plan_partition(
             action = Action.ADD
         if action in (Action.ADD, Action.FINISH):
             kept.append(metadata)
-        planned.append(PlannedSegment(stored=each, action=action, has_row=row is not None))
+        planned.append(
+            PlannedSegment(
+                stored=each,
+                action=action,
+                has_row=row is not None,
+                is_finished=row is not None and row.state == FINISHED,
+            )
+        )
     return planned
 
 
-def _outdated(
-    stored: Sequence[segment_pb2.StoredSegment],
-    rows: Mapping[str, segment_pb2.RemoteLogSegmentMetadata],
-    finished: Sequence[segment_pb2.RemoteLogSegmentMetadata],
-    offline: bool,
-) -> set[str]:
-    """The ids of the segments that a later generation replaces. One that metadata will never finish replaces nothing."""
-    candidates = {each.segment_id.id: each for each in finished}
-    for metadata in (each.metadata for each in stored):
-        row = rows.get(metadata.segment_id.id)
-        if row is None or (offline and row.state == STARTED):
-            candidates[metadata.segment_id.id] = metadata
-    if not any(each.HasField("rewrite") for each in candidates.values()):
-        return set()
-    return set(map(str, outdated_segments(map(segment_metadata_from_pb, candidates.values()))))
+def _for_unused(stored: segment_pb2.StoredSegment, choice: Choice, *, has_row: bool) -> Action:
+    name = stored.metadata.segment_id.id
+    if name in choice.awaited:
+        return Action.AWAIT
+    if name in choice.held:
+        return Action.HOLD
+    is_second_copy = stored.missing_keys and not (has_row or stored.metadata.HasField("rewrite"))
+    return Action.SUPERSEDED if is_second_copy else Action.RETIRE
 
 
 def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, str]:
@@ -175,7 +208,12 @@ def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
 
 
 def find_gaps(planned: Sequence[PlannedSegment]) -> Sequence[range]:
-    """The offsets that are missing between a partition's stored segments."""
-    held = [range(each.metadata.start_offset, each.metadata.end_offset + 1) for each in planned]
-    whole = range(held[0].start, max(each.stop for each in held))
-    return audit_offsets(OffsetEvidence(tiered=whole, segments=[(0, each) for each in held])).lost
+    """The offsets from a partition's first stored segment to its last that cannot be read from any."""
+    whole = range(planned[0].offsets.start, max(each.offsets.stop for each in planned))
+    return merged([*without([whole], (each.offsets for each in planned)), *find_losses(planned)])
+
+
+def find_losses(planned: Sequence[PlannedSegment]) -> Sequence[range]:
+    """The gaps for which the store has a segment that cannot be used."""
+    lacking = (each.offsets for each in planned if each.is_lacking)
+    return without(lacking, (each.offsets for each in planned if each.is_readable))

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
 from aquifer_admin.cluster.lookup import in_parallel, needs_postgresql, read_segments
 from aquifer_admin.output.progress import Progress
@@ -30,6 +31,9 @@ from aquifer_admin.services.storage import Storage
 _REASON = "rebuilt from the object store"
 # A listing reads the manifests sequentially.
 _LISTING_S = 24 * 3600.0
+
+AcceptedGaps = Mapping[tuple[str, int], Sequence[range]]
+"""By topic id and partition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +78,7 @@ async def plan_segments(
     *,
     offline: bool = False,
     replaces_topic: bool = False,
+    accepted: AcceptedGaps | None = None,
 ) -> PlannedSegments:
     """Plans an action for each stored segment, by partition.
 
@@ -93,7 +98,9 @@ async def plan_segments(
     known = await in_parallel(map(read_known, keys))
     now_ms = time.time_ns() // 1_000_000
     return {
-        key: plan_partition(stored[key], rows, now_ms, offline=offline)
+        key: plan_partition(
+            stored[key], rows, now_ms, offline=offline, accepted=(accepted or {}).get(key[1:], ())
+        )
         for key, rows in zip(keys, known, strict=True)
     }
 
@@ -148,7 +155,8 @@ async def _write(
         event_timestamp_ms=metadata.event_timestamp_ms,
         custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
         state=state,
-        broker_id=metadata.broker_id,
+        # Expiration looks for the successors of a replaced segment before it deletes it.
+        broker_id=REPLACED_BROKER_ID if state == DELETING else metadata.broker_id,
         reason=_REASON,
     )
     await peer.update_remote_log_segment_metadata(update=update)

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from aquifer.common.v1.health_pb2 import Gap
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
@@ -45,7 +46,9 @@ async def scrub_topic(
     wal = None
     if may_have_placeholders(topic.configs):
         wal = await losses.damaged_files(shallow=options.shallow)
-    scrubbed = await _scrub_segments(session, partitions, options)
+    scrubbed = await _scrub_segments(session, partitions, options, topic.gaps)
+    if options.heal:
+        await losses.forget_arrived(wal)
     if options.accept_loss:
         await losses.accept()
         wal = wal and [each for each in wal if each.offsets is None]
@@ -61,7 +64,10 @@ async def scrub_topic(
 
 
 async def _scrub_segments(
-    session: Session, partitions: Sequence[TopicIdPartition], options: ScrubOptions
+    session: Session,
+    partitions: Sequence[TopicIdPartition],
+    options: ScrubOptions,
+    gaps: Sequence[Gap] = (),
 ) -> Scrubbed:
     async def scrub(where: TopicIdPartition) -> tuple[int, manager_pb2.RunTaskResponse]:
         manager = await manager_for(session, where)
@@ -71,6 +77,7 @@ async def _scrub_segments(
             heal=options.heal,
             discard_lost=options.accept_loss,
             shallow=options.shallow,
+            gaps=[each for each in gaps if each.partition == where.partition],
         )
 
     answers, failed = await in_turn(partitions, scrub)

@@ -70,6 +70,7 @@ class Metadata(Peer):
             self, audit.ListEarlyDeletions, audit_pb2.ListEarlyDeletionsRequest
         )
         self.accept_gaps = Unary(self, audit.AcceptGaps, audit_pb2.AcceptGapsRequest)
+        self.revise_gaps = Unary(self, audit.ReviseGaps, audit_pb2.ReviseGapsRequest)
 
         cluster_metadata = ClusterMetadataServiceStub(self.channel)
         self.remove_broker = Unary(

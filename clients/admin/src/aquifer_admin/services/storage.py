@@ -43,6 +43,7 @@ class Storage(Peer):
 
         segments = RemoteStorageServiceStub(self.channel)
         self.fetch_index = Stream(self, segments.FetchIndex, segments_pb2.FetchIndexRequest)
+        self.fetch_records = Stream(self, segments.FetchRecords, segments_pb2.FetchRecordsRequest)
         self.describe_segment = Unary(
             self, segments.DescribeSegment, segments_pb2.DescribeSegmentRequest
         )

@@ -77,6 +77,29 @@ def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[Kafka
     return outdated
 
 
+def has_outlived(
+    segment: RemoteLogSegmentMetadata,
+    later: RemoteLogSegmentMetadata,
+    outputs: Iterable[RemoteLogSegmentMetadata],
+) -> bool:
+    """Whether a segment may have a value whose tombstone, or aborted data whose marker, `later` has lost.
+
+    Those go only after everything before them was compacted. So this applies if the segment was not, or if one of the
+    `outputs` from before that round was to replace it. `later` must come from its manifest.
+    """
+    erased_after = later.rewrite.erased_after if later.rewrite else 0
+    if not erased_after or later.end_offset <= segment.end_offset:
+        return False
+    if segment.rewrite is None or segment.rewrite.compacted_below <= segment.end_offset:
+        return True
+    return any(
+        segment.generation < each.generation <= erased_after
+        and each.start_offset <= segment.end_offset
+        and segment.start_offset <= each.end_offset
+        for each in outputs
+    )
+
+
 class _Offsets:
     """The offsets of segments, as disjoint ranges for each leader epoch."""
 

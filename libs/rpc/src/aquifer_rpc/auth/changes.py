@@ -135,4 +135,5 @@ CHANGES: Final[Mapping[str, Callable[[Any, Any], Iterator[Change]]]] = {
     f"{_PACKAGE}.AccessControlService/AlterClientQuotas": _as_requested,
     f"{_PACKAGE}.AccessControlService/ConfirmAccessControl": _as_requested,
     f"{_PACKAGE}.AuditService/AcceptGaps": _as_requested,
+    f"{_PACKAGE}.AuditService/ReviseGaps": _as_requested,
 }

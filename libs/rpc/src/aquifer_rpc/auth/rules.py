@@ -291,6 +291,7 @@ _SERVICES: Final = {
         "ListEarlyDeletions": Rule(_ANY),
         "RecordKnownBounds": Rule(_MANAGER),
         "DeclareLogStarts": Rule(_BROKER | _MANAGER),
+        "ReviseGaps": Rule(_OPERATOR, audited=True),
     },
     "aquifer.manager.v1.AuditReportService": {"GetAuditReport": Rule(_OPERATOR | _VIEWER)},
     "aquifer.manager.v1.WalManagerService": {

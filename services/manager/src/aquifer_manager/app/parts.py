@@ -38,6 +38,7 @@ from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.rewrite.inputs import Inputs
 from aquifer_manager.domain.rewrite.replacer import Replacer
 from aquifer_manager.domain.rewrite.run import RewriteParts
+from aquifer_manager.domain.rewrite.successors import Successors
 from aquifer_manager.domain.rewrite.task import RewriteTask
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
@@ -177,6 +178,7 @@ class PartsFactory:
             self._deletion,
             self._copies,
             idle_partitions=self._idle_partitions,
+            successors=Successors(self._storage, self._metadata),
             clock=self._clock,
             telemetry=self._telemetry,
             overrides=self._overrides,

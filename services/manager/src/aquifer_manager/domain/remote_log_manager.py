@@ -166,10 +166,11 @@ class RemoteLogManager:
         deep: bool = True,
         heal: bool = False,
         discard_lost: bool = False,
+        gaps: Sequence[range] = (),
     ) -> TaskOutcome:
         """Compares metadata, listing and content of any partition, even a deleted one. See `ScrubTask.run`."""
         return await self._scrub.run(
-            TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal, discard_lost=discard_lost
+            TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal, discard_lost=discard_lost, gaps=gaps
         )
 
     async def run_task(

@@ -188,8 +188,9 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)
+            gaps = [range(each.start_offset, each.end_offset) for each in request.gaps]
             outcome = await self._manager.scrub(
-                tip, deep=deep, heal=heal, discard_lost=request.discard_lost
+                tip, deep=deep, heal=heal, discard_lost=request.discard_lost, gaps=gaps
             )
         else:
             outcome = await self._manager.run_task(tip, kind, dry_run=request.dry_run)

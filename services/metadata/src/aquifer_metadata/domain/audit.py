@@ -51,6 +51,11 @@ class AuditStore(Protocol):
     def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
         """Pages of the partitions of a topic name, or of all."""
 
+    async def revise(
+        self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
+    ) -> None:
+        """Adds and removes gaps that are not accepted."""
+
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
     ) -> None:

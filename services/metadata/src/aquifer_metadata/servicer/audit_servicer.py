@@ -36,6 +36,16 @@ class AuditServicer(AuditServiceServicer):
                 numbers += len(each.segment_runs)
             yield page
 
+    async def ReviseGaps(
+        self, request: pb.ReviseGapsRequest, context: object
+    ) -> pb.ReviseGapsResponse:
+        await self._store.revise(
+            uuid_from_pb(request.topic_id, "topic_id"),
+            lost=list(map(gap_from_pb, request.lost)),
+            found=list(map(gap_from_pb, request.found)),
+        )
+        return pb.ReviseGapsResponse()
+
     async def AcceptGaps(
         self, request: pb.AcceptGapsRequest, context: object
     ) -> pb.AcceptGapsResponse:

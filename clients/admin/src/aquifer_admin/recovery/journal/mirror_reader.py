@@ -25,6 +25,7 @@ class Generation:
         floor: Every batch in a file of this WAL epoch or an earlier one is decided.
         wal_epoch: The highest of any round.
         is_used: An owner has written more than floors, so brokers have run.
+        first_epochs: By term, the lowest WAL epoch of its rounds.
     """
 
     number: int
@@ -33,6 +34,7 @@ class Generation:
     wal_epoch: int = 0
     is_used: bool = False
     damage: list[str] = field(default_factory=list)
+    first_epochs: dict[int, int] = field(default_factory=dict)
     _floor_round: tuple[int, int] = (-1, -1)
     # First and last sequence of consecutive rounds, and the WAL epoch of the last.
     _runs: list[tuple[int, int, int]] = field(default_factory=list)
@@ -54,6 +56,8 @@ class Generation:
                 each.term, [entry for entry in each.entries() if self._note(each, *entry)]
             )
             self.wal_epoch = max(self.wal_epoch, each.wal_epoch)
+            first = self.first_epochs.get(each.term, each.wal_epoch)
+            self.first_epochs[each.term] = min(first, each.wal_epoch)
         if rounds:
             last = rounds[-1]
             self._runs.append((rounds[0].head.sequence, last.head.sequence, last.wal_epoch))

@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Final
 
-from aquifer_core.cluster_metadata.gaps import offsets_text, without
+from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, split_entries
+from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
@@ -30,14 +30,11 @@ from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.spool import Spool
-from aquifer_admin.recovery.journal.tiered import (
-    Segment,
-    TieredPart,
-    find_tiered_part,
-    read_producers,
-)
+from aquifer_admin.recovery.journal.stale import StaleFiles
+from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
+from aquifer_admin.recovery.rebuild_plan import PlannedSegment
 
 _AT_ONCE: Final = 16
 
@@ -59,15 +56,19 @@ class RebuiltLog:
     left_out: int
     open_transactions: int
     gaps: Sequence[range]
+    stale_files: Sequence[str]
+    unbroken_ms: int
+    newest_ms: int
 
 
 @dataclass(slots=True, kw_only=True)
 class RebuiltJournal:
-    """The result: the partitions, and what could not be restored."""
+    """The result: the partitions, what could not be restored, and the ids of the segments without data that the logs include."""
 
     generation: int = 0
     partitions: list[RebuiltLog] = field(default_factory=list)
     damage: list[str] = field(default_factory=list)
+    awaited: set[str] = field(default_factory=set)
 
 
 async def rebuild_journal(
@@ -76,8 +77,12 @@ async def rebuild_journal(
     segments: Sequence[Segment],
     list_segments: ListSegments,
     progress: Progress,
+    *,
+    lacking: Sequence[PlannedSegment] = (),
+    keep_stale: bool = False,
 ) -> RebuiltJournal:
-    """Follows the cluster's restore, and is a dry run if that was. `segments` are those that the database gets.
+    """Follows the cluster's restore, and is a dry run if that was. `segments` are those that the database gets,
+    and `lacking` those whose offsets cannot be read from them.
 
     Raises:
         PreconditionError: The temporary directory is full.
@@ -85,8 +90,8 @@ async def rebuild_journal(
     try:
         with closing(Spool()) as spool:
             rebuild = _Rebuild(clients, restore, spool, progress)
-            await rebuild.read(segments, list_segments)
-            return await rebuild.write()
+            await rebuild.read(segments, lacking, list_segments)
+            return await rebuild.write(keep_stale=keep_stale)
     except sqlite3.OperationalError as error:
         raise PreconditionError(
             f"cannot sort the journal in a temporary file: {error}; point TMPDIR at a directory"
@@ -109,9 +114,12 @@ class _Rebuild:
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
         self._floor = 0
+        self._may_judge = False
         self._files: dict[WalFileId, WalFile] = {}
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments: defaultdict[LogKey, list[Segment]] = defaultdict(list)
+        self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
+        self._first_epochs: dict[int, int] = {}
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
         self._names = dict(zip(ids, restore.result.topics, strict=True))
         for each in restore.result.known_logs:
@@ -141,7 +149,12 @@ class _Rebuild:
             set(map(KafkaUuid.parse, restore.result.excluded_topic_ids)) - self._restored
         )
 
-    async def read(self, segments: Sequence[Segment], list_segments: ListSegments) -> None:
+    async def read(
+        self,
+        segments: Sequence[Segment],
+        lacking: Sequence[PlannedSegment],
+        list_segments: ListSegments,
+    ) -> None:
         """The mirror comes first: a running cluster stores a file before it mirrors the file's batches."""
         self._progress("reading the journal", None)
         shards = await self._journal.describe()
@@ -151,6 +164,9 @@ class _Rebuild:
             self._mirror, self._database, self._spool, may_write=may_write
         )
         self._result.damage += found.damage
+        self._first_epochs = found.first_epochs
+        # A round that cannot be read may have placed any batch.
+        self._may_judge = not found.damage
         self._files = {each.id: each for each in in_order_of_arrival(await self._wal.scan())}
         self._floor = max(shards.wal_floor, found.wal_epoch, *(each.epoch for each in self._files))
         self._take_bounds(found)
@@ -160,6 +176,7 @@ class _Rebuild:
             await self._read_files(some := recent[start : start + _AT_ONCE])
             advance(len(some))
         self._take_segments(segments)
+        self._take_lacking(lacking)
         await self._name_topics()
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
         for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
@@ -167,7 +184,10 @@ class _Rebuild:
         if found.is_empty and any(self._segments.values()):
             self._result.damage.append("the mirror is missing, so recent records may appear twice")
 
-    async def write(self) -> RebuiltJournal:
+    async def write(self, *, keep_stale: bool) -> RebuiltJournal:
+        stale = None
+        if self._may_judge and not keep_stale:
+            stale = StaleFiles(self._spool, self._first_epochs, self._files)
         writer = None
         if version := self._restore.result.version:
             writer = GenerationWriter(
@@ -184,7 +204,7 @@ class _Rebuild:
             for key, (tiered, producers) in zip(
                 some, await in_parallel(map(self._start_of, some)), strict=True
             ):
-                await self._replay(key, tiered, producers, writer)
+                await self._replay(key, tiered, producers, writer, stale)
                 advance(1)
         if writer is not None:
             await writer.finish(seal=not self._result.damage)
@@ -243,6 +263,17 @@ class _Rebuild:
                 self._segments[key := log_key(topic_id, where.partition)].append(each)
                 self._raise_bounds(key, Bounds(max(each.segment_leader_epochs)))
 
+    def _take_lacking(self, lacking: Sequence[PlannedSegment]) -> None:
+        """Their offsets were given, whatever has become of the records."""
+        topic_ids = {str(_topic_of(key)) for key in self._logs}
+        for each in lacking:
+            where = each.metadata.segment_id.topic_id_partition
+            if where.topic_id in topic_ids:
+                self._names.setdefault(topic_id := KafkaUuid.parse(where.topic_id), where.topic)
+                self._lacking[key := log_key(topic_id, where.partition)].append(each)
+                epoch = max(each.metadata.segment_leader_epochs)
+                self._raise_bounds(key, Bounds(epoch, released_offset=each.offsets.stop))
+
     async def _name_topics(self) -> None:
         """Finds the names of topics that are newer than the manifest. Of those with one name, the last written stays."""
         new = [key for key in self._logs if key not in self._known]
@@ -277,7 +308,11 @@ class _Rebuild:
         return max(chain(copied, stored), default=0)
 
     def _tiered(self, key: LogKey) -> TieredPart:
+        segments, start_offset = self._segments[key], self._logs[key].start_offset
+
         def has_journal(offsets: range) -> bool:
+            if any(x.rewrite.erased_after and x.end_offset >= offsets.start for x in segments):
+                return False  # The journal has values whose tombstones are gone.
             reached = offsets.start
             for entry in self._spool.entries(key, reached):
                 batch = batch_of(entry)
@@ -287,7 +322,13 @@ class _Rebuild:
                 reached = batch.next_offset
             return reached >= offsets.stop
 
-        return find_tiered_part(self._segments[key], self._logs[key].start_offset, has_journal)
+        def has_any(offsets: range) -> bool:
+            entries = self._spool.entries(key, offsets.start)
+            within = takewhile(lambda each: offset_of(each) < offsets.stop, entries)
+            batches = (batch_of(each) for each in within if each[0] == Kind.BATCH)
+            return any(coordinates_of(each).file in self._files for each in batches)
+
+        return with_awaited(segments, self._lacking[key], start_offset, has_journal, has_any)
 
     def _gaps(self, key: LogKey) -> list[range]:
         return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
@@ -297,9 +338,12 @@ class _Rebuild:
             for gap in self._gaps(key):
                 await self._fill(self._database, key, gap)
         tiered = self._tiered(key)
-        if key not in self._known:
+        if key not in self._known and tiered.last is not None:
             # Nothing says where it began.
-            tiered.gaps = [each for each in tiered.gaps if each.start >= tiered.start_offset]
+            stored = chain(self._segments[key], (each.metadata for each in self._lacking[key]))
+            first = min(each.start_offset for each in stored)
+            tiered.start_offset = max(tiered.start_offset, first)
+            tiered.gaps = without(tiered.gaps, [range(first)])
         if tiered.last is not None and tiered.end_offset >= tiered.start_offset:
             try:
                 return tiered, await read_producers(self._storage, tiered.last)
@@ -324,11 +368,16 @@ class _Rebuild:
         tiered: TieredPart,
         producers: ProducerState,
         writer: GenerationWriter | None,
+        stale: StaleFiles | None,
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
         entries = chain(
             log.mirrored(self._spool.entries(key, tiered.end_offset)),
-            log.unmirrored(self._spool.undecided(key), time.time_ns() // 1_000_000),
+            log.unmirrored(
+                self._spool.undecided(key),
+                time.time_ns() // 1_000_000,
+                lambda file: stale is not None and stale.is_stale(key, file),
+            ),
         )
         if writer is None:
             deque(entries, maxlen=0)
@@ -336,10 +385,12 @@ class _Rebuild:
             await writer.add_entries(key, tiered.released_offset, entries)
             snapshot = log.producers.to_snapshot() if len(log.producers) else b""
             stored = StoredLog(key, log.bounds, log.end_offset, snapshot)
-            await writer.add_log(stored, self._name(key), log.rewind_offset or 0, log.gaps)
+            lost = merged([*log.gaps, *log.unreadable])
+            await writer.add_log(stored, self._name(key), log.rewind_offset or 0, lost)
         gaps = without(log.gaps, self._logs[key].accepted)
         for text in (*(f"offsets {offsets_text(each)} are missing" for each in gaps), *log.damage):
             self._note(key, text)
+        self._result.awaited.update(each.segment_id.id for each in tiered.awaited)
         topic_id, partition = split_key(key)
         self._result.partitions.append(
             RebuiltLog(
@@ -350,9 +401,12 @@ class _Rebuild:
                 untiered_from=tiered.released_offset,
                 reordered_from=log.reordered_from,
                 next_offset=log.end_offset,
-                left_out=log.left_out,
+                left_out=log.left_out + len(log.stale),
                 open_transactions=log.open_transactions,
-                gaps=gaps,
+                gaps=merged([*gaps, *log.unreadable]),
+                stale_files=list(map(str, dict.fromkeys(log.stale))),
+                unbroken_ms=log.unbroken_ms,
+                newest_ms=log.newest_ms,
             )
         )
 

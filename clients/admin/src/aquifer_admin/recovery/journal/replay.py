@@ -1,9 +1,10 @@
 """Works out one partition's log, without I/O."""
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFileId
@@ -59,6 +60,9 @@ class LogReplay:
         rewind_offset: Records from this offset on may have had another, when the restored group offsets were committed.
         reordered_from: First offset given by this rebuild; None if it gave none.
         left_out: Stored batches that are duplicates, or that a commit would refuse.
+        stale: The file of each batch that is left out because acknowledged ones have overtaken it.
+        unreadable: The offsets whose WAL files are missing.
+        newest_ms, unbroken_ms: The largest timestamp of the readable entries, and of those before the first loss; -1 for none.
     """
 
     def __init__(
@@ -76,6 +80,9 @@ class LogReplay:
         self.rewind_offset: int | None = None
         self.reordered_from: int | None = None
         self.left_out = 0
+        self.stale: list[WalFileId] = []
+        self.unreadable: list[range] = []
+        self.newest_ms = self.unbroken_ms = -1
         self._evidence = evidence
         self._tiered = tiered
         self._files = files
@@ -115,11 +122,18 @@ class LogReplay:
                 yield entry
         yield from self._skip_to(max(start, self._evidence.end_offset))
 
-    def unmirrored(self, batches: Iterable[Undecided], now_ms: int) -> Iterator[bytes]:
+    def unmirrored(
+        self,
+        batches: Iterable[Undecided],
+        now_ms: int,
+        is_stale: Callable[[WalFileId], bool] = lambda _: False,
+    ) -> Iterator[bytes]:
         """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional one: the outcome of its transaction is unknown.
+        No marker follows a transactional one: the outcome of its transaction is unknown. `is_stale` is not asked if the
+        mirror is known to lack entries of this log, because any of the batches may then have been acknowledged.
         """
+        is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
         self._leader_epoch += _EPOCH_STEP
         mirrored_end, epoch = self.end_offset, self._leader_epoch
         if self.rewind_offset is None:
@@ -128,7 +142,12 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for each in batches:
-            if self._is_admitted(each):
+            if not self._is_admitted(each):
+                continue
+            file = coordinates_of(RecordBatch(each.placeholder)).file
+            if is_whole and not each.was_accepted and is_stale(file):
+                self.stale.append(file)
+            else:
                 self.reordered_from = mirrored_end
                 self._append(entry := self._placed(each, epoch))
                 self._check(entry, batch_of(entry))
@@ -252,7 +271,13 @@ class LogReplay:
         is_newer = batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
         if is_newer and self.rewind_offset is None:
             self.rewind_offset = batch.base_offset
-        if entry[0] != Kind.BATCH or (file := coordinates_of(batch).file) in self._files:
+        if entry[0] != Kind.BATCH:
             return
-        if not any(batch.last_offset in each for each in self._evidence.accepted):
+        accepted = self._evidence.accepted
+        if (file := coordinates_of(batch).file) in self._files:
+            self.newest_ms = max(self.newest_ms, batch.max_timestamp_ms)
+            if not (self.unreadable or (self.gaps and without(self.gaps, accepted))):
+                self.unbroken_ms = self.newest_ms
+        elif not any(batch.last_offset in each for each in accepted):
             self._missing_files.setdefault(file, batch.base_offset)
+            self.unreadable.append(range(batch.base_offset, batch.next_offset))

@@ -4,11 +4,14 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.entries import Kind, Outcome, batch_of
 from aquifer_core.journal.logs import LogKey
-from aquifer_core.journal.placeholder import encoded_coordinates
+from aquifer_core.journal.placeholder import coordinates_of, encoded_coordinates
 
+_FILE_BYTES: Final = 28
+"""Encoded coordinates begin with their file."""
 _SCHEMA: Final = """
 PRAGMA cache_size = -32768;
 PRAGMA journal_mode = OFF;
@@ -119,6 +122,13 @@ class Spool:
     def undecided(self, key: LogKey) -> Iterator[Undecided]:
         """A log's batches in the order of their arrival, but each producer's in the order of its epochs and sequences."""
         return map(Undecided._make, self._database.execute(_UNDECIDED, (key,)))
+
+    def placed_files(self, key: LogKey | None) -> list[tuple[int, WalFileId]]:
+        """The files with batches in one log or in any, each with the term that placed them, in the order of terms."""
+        where = "" if key is None else "key = ? AND"
+        query = f"SELECT term, data FROM entry WHERE {where} stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
+        rows = self._database.execute(query, () if key is None else (key,))
+        return [(term, coordinates_of(batch_of(entry)).file) for term, entry in rows]
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:
         return (row[0] for row in self._database.execute(query, values))

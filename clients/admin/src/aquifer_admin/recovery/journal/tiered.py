@@ -4,8 +4,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.producers.state import ProducerState
 
+from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegment
 from aquifer_admin.services.storage import Storage
 
 Segment = segment_pb2.RemoteLogSegmentMetadata
@@ -19,11 +21,13 @@ class TieredPart:
         start_offset: Of the log.
         last: It may end below the start, and then serves only for its producers.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
+        awaited: The segments that it includes although their data has not arrived.
     """
 
     start_offset: int
     last: Segment | None = None
     gaps: list[range] = field(default_factory=list)
+    awaited: list[Segment] = field(default_factory=list)
 
     @property
     def end_offset(self) -> int:
@@ -62,10 +66,39 @@ def find_tiered_part(
             if has_journal(range(reached, end_offset)):
                 break
             part.gaps.append(range(reached, each.start_offset))
-            if reached == part.start_offset:
-                part.start_offset = each.start_offset
         if each.end_offset >= part.end_offset:
             part.last = each
+    return part
+
+
+def with_awaited(
+    segments: Sequence[Segment],
+    lacking: Sequence[PlannedSegment],
+    start_offset: int,
+    has_journal: Callable[[range], bool],
+    has_any: Callable[[range], bool],
+) -> TieredPart:
+    """Like `find_tiered_part`, but keeps the place of a segment without data if the journal has nothing to put there.
+
+    Its records can then be read as soon as it arrives. `has_any` tells whether the journal can serve any of these offsets.
+    """
+    part = find_tiered_part(segments, start_offset, has_journal)
+    awaited, reached = [], part.released_offset
+    for each in sorted(lacking, key=lambda each: each.offsets.start):
+        offsets = each.offsets
+        is_next = offsets.start <= reached and not has_any(offsets)
+        fits = each.action is Action.AWAIT and (offsets.stop <= reached or is_next)
+        if offsets.stop > start_offset and (fits or each.is_finished):
+            awaited.append(each)
+            reached = max(reached, offsets.stop)
+    if not awaited:
+        return part
+    part = find_tiered_part(
+        [*segments, *(each.metadata for each in awaited)], start_offset, lambda _: False
+    )
+    part.awaited = [each.metadata for each in awaited]
+    held = (range(each.start_offset, each.end_offset + 1) for each in segments)
+    part.gaps = without([range(start_offset, part.released_offset)], held)
     return part
 
 

@@ -29,6 +29,7 @@ class BatchFilter:
     Attributes:
         end_offset: Records below it are indexed. `index` lowers it if the map fills up.
         next_horizon_ms: The earliest delete horizon that is still pending.
+        has_erased: `filter` has removed a tombstone or marker.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class BatchFilter:
         self.end_offset = end_offset
         self._high_watermark = max(high_watermark, end_offset)
         self.next_horizon_ms = _LONG_MAX
+        self.has_erased = False
         self._aborted = sorted(
             (each.producer_id, each.first_offset, each.last_offset) for each in aborted
         )
@@ -119,6 +121,7 @@ class BatchFilter:
                 continue
             if indexed and (control or (is_null and key is not None)):
                 if expired:
+                    self.has_erased = True
                     continue
                 if not has_horizon and new_horizon_ms is None:
                     return self._retain(batch, self._new_horizon_ms)

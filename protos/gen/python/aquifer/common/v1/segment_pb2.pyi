@@ -256,6 +256,7 @@ class SegmentRewrite(_message.Message):
     DELETED_BELOW_FIELD_NUMBER: _builtins.int
     COMPACTED_BELOW_FIELD_NUMBER: _builtins.int
     NEXT_HORIZON_MS_FIELD_NUMBER: _builtins.int
+    ERASED_AFTER_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """Allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0."""
     merges: _builtins.int
@@ -268,6 +269,8 @@ class SegmentRewrite(_message.Message):
     """No earlier record has the key of a record below this offset; 0 if it was never compacted."""
     next_horizon_ms: _builtins.int
     """When its first tombstone or marker may be removed; -1 if none waits."""
+    erased_after: _builtins.int
+    """The partition's generation before the last round that removed a tombstone or marker from it; 0 if none did. Only its manifest has this."""
     def __init__(
         self,
         *,
@@ -277,10 +280,11 @@ class SegmentRewrite(_message.Message):
         deleted_below: _builtins.int = ...,
         compacted_below: _builtins.int = ...,
         next_horizon_ms: _builtins.int = ...,
+        erased_after: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_below", b"compacted_below", "deleted_below", b"deleted_below", "generation", b"generation", "merges", b"merges", "next_horizon_ms", b"next_horizon_ms", "oldest_timestamp_ms", b"oldest_timestamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_below", b"compacted_below", "deleted_below", b"deleted_below", "erased_after", b"erased_after", "generation", b"generation", "merges", b"merges", "next_horizon_ms", b"next_horizon_ms", "oldest_timestamp_ms", b"oldest_timestamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,6 +3,7 @@
 isort:skip_file
 The RemoteLogManager as a service: copies and expires segments, and serves cold reads."""
 
+from aquifer.common.v1 import health_pb2 as _health_pb2
 from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import segment_pb2 as _segment_pb2
 from collections import abc as _abc
@@ -1353,6 +1354,7 @@ class RunTaskRequest(_message.Message):
     HEAL_FIELD_NUMBER: _builtins.int
     SHALLOW_FIELD_NUMBER: _builtins.int
     DISCARD_LOST_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     type: Global___TaskType.ValueType
     """Which task."""
     dry_run: _builtins.bool
@@ -1367,6 +1369,10 @@ class RunTaskRequest(_message.Message):
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
 
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """For scrubs: the partition's recorded gaps. A segment can span one without its records, so no orphan there is removed as a duplicate."""
+
     def __init__(
         self,
         *,
@@ -1376,10 +1382,11 @@ class RunTaskRequest(_message.Message):
         heal: _builtins.bool = ...,
         shallow: _builtins.bool = ...,
         discard_lost: _builtins.bool = ...,
+        gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["discard_lost", b"discard_lost", "dry_run", b"dry_run", "heal", b"heal", "shallow", b"shallow", "topic_id_partition", b"topic_id_partition", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["discard_lost", b"discard_lost", "dry_run", b"dry_run", "gaps", b"gaps", "heal", b"heal", "shallow", b"shallow", "topic_id_partition", b"topic_id_partition", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -530,3 +530,54 @@ class EarlyDeletion(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EarlyDeletion: _TypeAlias = EarlyDeletion  # noqa: Y015
+
+@_typing.final
+class ReviseGapsRequest(_message.Message):
+    """Changes the gaps of one topic that are not accepted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    FOUND_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    @_builtins.property
+    def lost(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """Offsets that cannot be read. Their `accepted` is ignored."""
+
+    @_builtins.property
+    def found(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """Offsets whose records were seen in the store."""
+
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        lost: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        found: _abc.Iterable[_health_pb2.Gap] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["found", b"found", "lost", b"lost", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReviseGapsRequest: _TypeAlias = ReviseGapsRequest  # noqa: Y015
+
+@_typing.final
+class ReviseGapsResponse(_message.Message):
+    """The changes are recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReviseGapsResponse: _TypeAlias = ReviseGapsResponse  # noqa: Y015

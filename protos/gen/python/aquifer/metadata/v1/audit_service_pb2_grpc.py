@@ -68,6 +68,11 @@ class AuditServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
                 _registered_method=True)
+        self.ReviseGaps = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/ReviseGaps',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.FromString,
+                _registered_method=True)
 
 
 class AuditServiceServicer:
@@ -137,6 +142,17 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReviseGaps(self, request, context):
+        """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
+        Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AuditServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -169,6 +185,11 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.ListEarlyDeletions,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.SerializeToString,
+            ),
+            'ReviseGaps': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReviseGaps,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -337,6 +358,33 @@ class AuditService:
             '/aquifer.metadata.v1.AuditService/ListEarlyDeletions',
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReviseGaps(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/ReviseGaps',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -73,6 +73,13 @@ class AuditServiceStub:
 
     Errors: none beyond the service's.
     """
+    ReviseGaps: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.ReviseGapsRequest, _audit_service_pb2.ReviseGapsResponse]
+    """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
+    Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
+    """
 
 @_typing.type_check_only
 class AuditServiceAsyncStub(AuditServiceStub):
@@ -118,6 +125,13 @@ class AuditServiceAsyncStub(AuditServiceStub):
     the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
 
     Errors: none beyond the service's.
+    """
+    ReviseGaps: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.ReviseGapsRequest, _audit_service_pb2.ReviseGapsResponse]  # type: ignore[assignment]
+    """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
+    Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
     """
 
 class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -197,6 +211,19 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
 
         Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ReviseGaps(
+        self,
+        request: _audit_service_pb2.ReviseGapsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.ReviseGapsResponse, _abc.Awaitable[_audit_service_pb2.ReviseGapsResponse]]:
+        """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
+        Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
         """
 
 def add_AuditServiceServicer_to_server(servicer: AuditServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

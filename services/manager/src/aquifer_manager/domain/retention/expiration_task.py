@@ -29,6 +29,7 @@ from aquifer_manager.domain.partitions.topic_config import (
 from aquifer_manager.domain.ports import Telemetry, segment_attributes
 from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+from aquifer_manager.domain.rewrite.successors import Successors
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 
 logger = structlog.get_logger(__name__)
@@ -51,6 +52,7 @@ class ExpirationTask:
         copies: SegmentCopy,
         *,
         idle_partitions: IdlePartitions,
+        successors: Successors,
         clock: Clock,
         telemetry: Telemetry,
         overrides: RetentionOverrides,
@@ -72,6 +74,7 @@ class ExpirationTask:
         self._deletion = deletion
         self._copies = copies
         self._idle_partitions = idle_partitions
+        self._successors = successors
         self._clock = clock
         self._telemetry = telemetry
         self._overrides = overrides
@@ -131,12 +134,13 @@ class ExpirationTask:
         self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
     ) -> TaskOutcome:
         await self._raise_log_start(assignment, log, plan)
+        log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
+        deletable, kept = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
-        ordered = sorted(
-            plan.candidates, key=lambda each: self._deletion.last_failure_ms(each.metadata)
-        )
+        ordered = sorted(deletable, key=lambda each: self._deletion.last_failure_ms(each.metadata))
         chosen = ordered[: self._segments_per_run]
         actions, failures = await self._delete_all(assignment, chosen)
+        failures += kept
         more = len(ordered) > len(chosen)
         if failures and not (more and actions):
             raise failures[0]

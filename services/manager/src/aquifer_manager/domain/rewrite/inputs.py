@@ -88,6 +88,12 @@ class Inputs:
         """The producer snapshot or the leader epochs as of its end; None if they were not stored."""
         return await self._index(stretch.pieces()[-1][1], index_type)
 
+    async def erased_after(self, stretches: Sequence[Stretch]) -> int:
+        """The highest `SegmentRewrite.erased_after` in their manifests."""
+        compacted = [each for one in stretches for each in one.segments if each.is_compacted]
+        stored = [(await self._storage.describe_segment(each)).metadata for each in compacted]
+        return max((each.rewrite.erased_after for each in stored if each.rewrite), default=0)
+
     async def _index(
         self, segment: RemoteLogSegmentMetadata, index_type: IndexType
     ) -> bytes | None:

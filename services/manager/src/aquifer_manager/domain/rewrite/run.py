@@ -55,6 +55,10 @@ class RewriteRun:
         self._limits = backlog.limits
         self._tip = backlog.log.topic_id_partition
         self._log_start = backlog.log.log_start_offset
+        self._generation = max(
+            (each.generation for stretch in backlog.stretches for each in stretch.segments),
+            default=0,
+        )
 
     async def merge(self, group: Sequence[Stretch]) -> None:
         """Joins adjacent stretches. Every batch that reaches the log start keeps its bytes."""
@@ -118,7 +122,7 @@ class RewriteRun:
     async def _compact_group(
         self, group: Sequence[Stretch], transactions: Sequence[Transactions], batches: BatchFilter
     ) -> None:
-        batches.next_horizon_ms = LONG_MAX
+        batches.next_horizon_ms, batches.has_erased = LONG_MAX, False
         with self._parts.scratch() as file:
             output = await self._write(group, transactions, file, batches.filter)
             rewrite = replace(
@@ -128,6 +132,7 @@ class RewriteRun:
                 next_horizon_ms=-1
                 if batches.next_horizon_ms == LONG_MAX
                 else batches.next_horizon_ms,
+                erased_after=self._generation if batches.has_erased else 0,
             )
             if output.is_changed or len(group) > 1 or rewrite != group[0].rewrite:
                 await self._replace(output, rewrite, ActionKind.COMPACTED)
@@ -163,7 +168,8 @@ class RewriteRun:
             raise NotLeaderError(
                 f"the leader of {self._tip} is no longer registered with this manager"
             )
-        rewrite = replace(rewrite, deleted_below=self._log_start)
+        erased_after = rewrite.erased_after or await self._inputs.erased_after(group)
+        rewrite = replace(rewrite, deleted_below=self._log_start, erased_after=erased_after)
         replacement = Replacement(
             output=output.metadata(rewrite, leader.broker_id, parts.clock.now_ms()),
             input_ids=[each.segment_id.id for stretch in group for each in stretch.segments],

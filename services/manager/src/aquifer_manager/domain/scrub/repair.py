@@ -1,10 +1,15 @@
-"""Scrub repairs: deletes proven orphans and recopies missing segments from the leader."""
+"""Scrub repairs: deletes proven orphans and copies missing segments again."""
 
-from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import structlog
-from aquifer_core.errors import AquiferError, NotLeaderError, RemoteResourceNotFoundError
+from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.errors import (
+    AquiferError,
+    NotLeaderError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
@@ -19,6 +24,7 @@ from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+from aquifer_manager.domain.rewrite.successors import offsets_of
 from aquifer_manager.domain.scheduling.tasks import (
     ActionKind,
     Remedy,
@@ -27,12 +33,31 @@ from aquifer_manager.domain.scheduling.tasks import (
     TaskType,
 )
 from aquifer_manager.domain.scrub.coverage import Coverage
+from aquifer_manager.domain.scrub.local_copies import local_copies, replaces
+from aquifer_manager.domain.scrub.replaced_copies import ReplacedCopies
 from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 
 _REASON = "scrub: not in the store"
 _LOST = "scrub: loss accepted"
+_LOCAL_SEGMENTS_AT_ONCE = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Sources:
+    """What has records of a lost segment.
+
+    Attributes:
+        is_whole: Together they have all its records.
+        needs_roll: The leader's active segment has some.
+    """
+
+    log: LogDescription
+    local: list[RolledSegment]
+    replaced: list[RemoteLogSegmentMetadata]
+    is_whole: bool
+    needs_roll: bool = False
 
 
 class ScrubRepair:
@@ -65,21 +90,13 @@ class ScrubRepair:
         self._deletion = deletion
         self._limits = limits
         self._clock = clock
+        self._replaced = ReplacedCopies(storage, metadata, clock)
 
     async def leader_log(self, tip: TopicIdPartition) -> LogDescription | None:
         """The leader's log; None when no leader is registered or it does not respond."""
-        return await self._described(tip, from_offset=0, max_segments=0)
-
-    async def _described(
-        self, tip: TopicIdPartition, *, from_offset: int, max_segments: int
-    ) -> LogDescription | None:
         try:
             assignment = self._registry.leader(tip)
-            if assignment is None:
-                return None
-            return await self._logs.describe(
-                assignment, segments_from_offset=from_offset, max_segments=max_segments
-            )
+            return None if assignment is None else await self._logs.describe(assignment)
         except AquiferError as error:
             logger.info("leader_not_asked", topic=tip.topic, partition=tip.partition, error=error)
             return None
@@ -96,15 +113,18 @@ class ScrubRepair:
         segment = finding.segment
         if not coverage.left(None, 0):
             return replace(finding, remedy=Remedy.REMOVE, detail="other copies hold its records")
-        log = await self._described(
-            segment.topic_id_partition, from_offset=segment.start_offset, max_segments=1
-        )
-        if log is None:
+        tip = segment.topic_id_partition
+        assignment = self._registry.leader(tip)
+        if assignment is None or await self.leader_log(tip) is None:
             return replace(
                 finding, detail="its leader is unreachable or not registered with this manager"
             )
-        if _local_segment(log, segment) is None:
-            return replace(finding, detail="its leader does not have the same segment locally")
+        sources = await self._sources(assignment, segment)
+        if not (sources.is_whole or sources.needs_roll):
+            if sources.local or sources.replaced:
+                detail = "only some of its records exist elsewhere; accepting the loss keeps those"
+                return replace(finding, detail=detail)
+            return replace(finding, detail="its leader does not have its records locally")
         return replace(finding, remedy=Remedy.COPY_AGAIN)
 
     async def remove(self, finding: TaskAction) -> TaskAction:
@@ -130,7 +150,9 @@ class ScrubRepair:
         assignment = self._registry.leader(tip)
         if assignment is None or not await self._is_still_missing(segment):
             return replace(finding, remedy=Remedy.NONE, detail="it is no longer missing")
-        if finding.remedy is Remedy.COPY_AGAIN and not await self._copy_again(assignment, segment):
+        if finding.remedy is Remedy.COPY_AGAIN and not await self._copy_again(
+            assignment, segment, parts=False
+        ):
             return replace(finding, remedy=Remedy.NONE, detail="its leader no longer has it")
         await self._deletion.delete(
             segment,
@@ -141,7 +163,7 @@ class ScrubRepair:
         return replace(finding, healed=True)
 
     async def replace_or_discard(self, finding: TaskAction) -> TaskAction:
-        """Deletes what is left of a damaged segment, after copying it again if its leader can.
+        """Deletes what is left of a damaged segment, after copying again those of its records that still exist.
 
         Raises:
             AquiferError: a step failed, or the leader was not asked; nothing is given up then.
@@ -152,10 +174,10 @@ class ScrubRepair:
                 "its leader, which may still have it, is not registered with this manager"
             )
         try:
-            is_copied = await self._copy_again(assignment, segment)
+            is_copied = await self._copy_again(assignment, segment, parts=True)
         except AquiferError:
             # A diskless log learns only from the attempt that its WAL files are gone.
-            is_copied = await self._copy_again(assignment, segment)
+            is_copied = await self._copy_again(assignment, segment, parts=True)
         await self._deletion.delete(
             segment,
             reason=_LOST,
@@ -169,22 +191,73 @@ class ScrubRepair:
             finding, remedy=Remedy.REMOVE, healed=True, detail="its records are given up"
         )
 
-    async def _copy_again(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> bool:
-        log = await self._logs.prepare(assignment)
-        log = await self._logs.describe(
-            assignment, segments_from_offset=segment.start_offset, max_segments=1
-        )
-        local = _local_segment(log, segment)
-        if local is None:
+    async def _copy_again(
+        self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
+    ) -> bool:
+        """Returns whether the copies have all its records. If they cannot, `parts` says whether to make them."""
+        tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
+        await self._logs.prepare(assignment)
+        sources = await self._sources(assignment, segment)
+        if sources.needs_roll:
+            await broker.roll_segment(tip, assignment.leader_epoch)
+            sources = await self._sources(assignment, segment)
+        if sources.needs_roll:
+            raise UnavailableError("its leader has its records but cannot copy them yet; retry")
+        if not (sources.is_whole or parts):
             return False
-        key = TaskKey(assignment.topic_id_partition, TaskType.SCRUB)
-        await self._limits.wait(key, assignment.broker_id, local.size_bytes)
-        copy = copy_metadata(
-            log, local, broker_id=assignment.broker_id, now_ms=self._clock.now_ms()
+        for each in sources.replaced:
+            await self._replaced.copy(assignment, each)
+            self._log("missing_segment_copied_again", segment, f"from {each.segment_id.id}")
+        for local in sources.local:
+            key = TaskKey(tip, TaskType.SCRUB)
+            await self._limits.wait(key, assignment.broker_id, local.size_bytes)
+            copy = copy_metadata(
+                sources.log, local, broker_id=assignment.broker_id, now_ms=self._clock.now_ms()
+            )
+            await self._copies.copy(assignment, broker, copy)
+            self._log("missing_segment_copied_again", segment, str(copy.segment_id.id))
+        return sources.is_whole
+
+    async def _sources(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> _Sources:
+        """The segments that it replaced, and the leader's for the offsets that those lack."""
+        log = await self._local_log(assignment, segment)
+        wanted, replaced = (
+            offsets_of(segment, log.log_start_offset),
+            await self._replaced.of(segment),
         )
-        await self._copies.copy(assignment, self._logs.broker(assignment), copy)
-        self._log("missing_segment_copied_again", segment, str(copy.segment_id.id))
-        return True
+        rest = without([wanted], map(offsets_of, replaced))
+        if replaced and not rest:
+            return _Sources(log=log, local=[], replaced=replaced, is_whole=True)
+        local = local_copies(log, segment)
+        if replaces(local, segment, log.log_start_offset):
+            return _Sources(log=log, local=local, replaced=[], is_whole=True)
+        rest = without(rest, (range(each.base_offset, each.end_offset + 1) for each in local))
+        unrolled = max([log.local_log_start_offset, *(x.end_offset + 1 for x in log.segments)])
+        return _Sources(
+            log=log,
+            local=local,
+            replaced=replaced,
+            is_whole=bool(replaced) and not rest,
+            needs_roll=not segment.is_compacted
+            and unrolled < wanted.stop <= log.last_stable_offset
+            and log.epoch_cache().epoch_for_offset(segment.end_offset)
+            == max(segment.segment_leader_epochs),
+        )
+
+    async def _local_log(
+        self, assignment: Assignment, segment: RemoteLogSegmentMetadata
+    ) -> LogDescription:
+        """The leader's log, with all rolled segments up to the end of a remote one."""
+        found: list[RolledSegment] = []
+        while True:
+            log = await self._logs.describe(
+                assignment,
+                segments_from_offset=found[-1].end_offset + 1 if found else segment.start_offset,
+                max_segments=_LOCAL_SEGMENTS_AT_ONCE,
+            )
+            found += log.segments
+            if not log.segments or found[-1].end_offset >= segment.end_offset:
+                return replace(log, segments=tuple(found))
 
     async def _is_still_missing(self, segment: RemoteLogSegmentMetadata) -> bool:
         """Whether metadata still has it finished, and the store still does not have it."""
@@ -216,30 +289,3 @@ class ScrubRepair:
             end_offset=segment.end_offset,
             why=why,
         )
-
-
-def _local_segment(log: LogDescription, segment: RemoteLogSegmentMetadata) -> RolledSegment | None:
-    """The local segment with the same records: same offsets, same size, same leader epochs."""
-    if segment.is_compacted:
-        return None
-    for local in log.segments:
-        if (local.base_offset, local.end_offset, local.size_bytes) == (
-            segment.start_offset,
-            segment.end_offset,
-            segment.segment_size_bytes,
-        ):
-            epochs = log.epoch_cache().entries_in_range(local.base_offset, local.end_offset + 1)
-            lineage = {entry.epoch: entry.start_offset for entry in epochs}
-            start = log.log_start_offset
-            same = _from(start, lineage) == _from(start, segment.segment_leader_epochs)
-            return local if same else None
-    return None
-
-
-def _from(log_start_offset: int, epochs: Mapping[int, int]) -> dict[int, int]:
-    """Leader epochs with their first offsets at or above the log start; leaders forget those of deleted records."""
-    reached = [start for start in epochs.values() if start <= log_start_offset]
-    floor = max(reached, default=0)
-    return {
-        epoch: max(start, log_start_offset) for epoch, start in epochs.items() if start >= floor
-    }

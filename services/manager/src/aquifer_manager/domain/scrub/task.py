@@ -1,5 +1,6 @@
 """Compares a partition's metadata with the stored objects and their checksums."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -23,7 +24,7 @@ from aquifer_manager.domain.scheduling.tasks import (
 )
 from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
 from aquifer_manager.domain.scrub.listings import is_stored, unlisted_segments
-from aquifer_manager.domain.scrub.orphans import classify_extra
+from aquifer_manager.domain.scrub.orphans import ExtraReason, classify_extra
 from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.streams import closing
 
@@ -75,7 +76,13 @@ class ScrubTask:
         self._grace_ms = grace_ms
 
     async def run(
-        self, key: TaskKey, *, deep: bool = True, heal: bool = False, discard_lost: bool = False
+        self,
+        key: TaskKey,
+        *,
+        deep: bool = True,
+        heal: bool = False,
+        discard_lost: bool = False,
+        gaps: Sequence[range] = (),
     ) -> TaskOutcome:
         """One scrub.
 
@@ -84,7 +91,7 @@ class ScrubTask:
             deep: reads every byte back; otherwise only existence is checked.
             heal: removes proven orphans and copies missing segments again; otherwise remedies are
                 only reported. A failed repair keeps its finding, with the reason.
-            discard_lost: see `RunTaskRequest`.
+            discard_lost, gaps: see `RunTaskRequest`.
 
         Raises:
             AquiferError: metadata or storage did not respond; nothing is concluded from that.
@@ -95,7 +102,7 @@ class ScrubTask:
             checked = await self._checked(tip, deep=deep)
             suspects, coverages = await self._rechecked(tip, unlisted, checked)
             log = await self._healing.leader_log(tip)
-            actions = await self._extra(unlisted, coverages, log)
+            actions = await self._extra(unlisted, coverages, log, gaps)
             actions += [
                 await self._healing.advise(each, coverages.of(each.segment.segment_id.id))
                 for each in suspects
@@ -167,6 +174,7 @@ class ScrubTask:
         unlisted: list[RemoteLogSegmentMetadata],
         coverages: Coverages,
         log: LogDescription | None,
+        gaps: Sequence[range],
     ) -> list[TaskAction]:
         found = []
         for segment in unlisted:
@@ -174,6 +182,11 @@ class ScrubTask:
             reason = await classify_extra(
                 self._metadata, segment, coverage, log, any_listed=coverages.any_noted
             )
+            if reason is ExtraReason.NOT_IN_METADATA and any(
+                each.start <= segment.end_offset and segment.start_offset < each.stop
+                for each in gaps
+            ):
+                reason = ExtraReason.MAY_BE_THE_ONLY_COPY
             if reason is not None:
                 remedy = Remedy.REMOVE if reason.proven else Remedy.NONE
                 found.append(
@@ -225,20 +238,31 @@ class ScrubTask:
     async def _healed(self, finding: TaskAction, *, discard_lost: bool) -> TaskAction:
         """Applies the remedy and returns the finding with the outcome."""
         may_discard = discard_lost and finding.action is not ActionKind.EXTRA
-        if finding.remedy is Remedy.NONE and not may_discard:
-            return finding
         try:
+            if discard_lost and await self._is_bare_manifest(finding):
+                return await self._healing.remove(replace(finding, remedy=Remedy.REMOVE))
+            if finding.remedy is Remedy.NONE and not may_discard:
+                return finding
             if may_discard and finding.remedy is not Remedy.REMOVE:
                 if await self._check(finding.segment, deep=True) is None:
                     return _without_remedy(finding, "it is intact now")
                 return await self._healing.replace_or_discard(finding)
-            if finding.action is ActionKind.MISSING:
-                return await self._healing.heal_missing(finding)
-            return await self._remove(finding)
+            is_missing = finding.action is ActionKind.MISSING
+            return await (self._healing.heal_missing if is_missing else self._remove)(finding)
         except AquiferError as error:
             segment_id = str(finding.segment.segment_id.id)
             logger.warning("finding_not_healed", segment_id=segment_id, error=str(error))
             return replace(finding, detail=f"{error.reason.value}: {error.message}")
+
+    async def _is_bare_manifest(self, finding: TaskAction) -> bool:
+        """Whether an unknown segment has no log in the store, and so is no copy of anything."""
+        if finding.reason != ExtraReason.MAY_BE_THE_ONLY_COPY:
+            return False
+        try:
+            await self._storage.describe_segment(finding.segment)
+        except RemoteResourceNotFoundError as error:
+            return error.metadata.get("part") == "log"
+        return False
 
     async def _remove(self, finding: TaskAction) -> TaskAction:
         """Removes an orphan, if the proof still holds."""

@@ -150,7 +150,7 @@ def _metadata_document(metadata: RemoteLogSegmentMetadata) -> dict[str, object]:
         "state": metadata.state.name,
         "custom_metadata": None if custom is None else custom.hex(),
         "txn_index_empty": metadata.txn_index_empty,
-        **({} if metadata.rewrite is None else {_REWRITE: asdict(metadata.rewrite)}),
+        **({} if metadata.rewrite is None else {_REWRITE: _encode_rewrite(metadata.rewrite)}),
     }
 
 
@@ -179,6 +179,10 @@ def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
     )
 
 
+def _encode_rewrite(rewrite: SegmentRewrite) -> dict[str, int]:
+    return {key: each for key, each in asdict(rewrite).items() if each or key != "erased_after"}
+
+
 def _decode_rewrite(fields: JsonFields) -> SegmentRewrite:
     return SegmentRewrite(
         generation=fields.integer("generation", minimum=0),
@@ -187,6 +191,7 @@ def _decode_rewrite(fields: JsonFields) -> SegmentRewrite:
         deleted_below=fields.integer("deleted_below"),
         compacted_below=fields.integer("compacted_below"),
         next_horizon_ms=fields.integer("next_horizon_ms"),
+        erased_after=fields.integer("erased_after") if fields.has("erased_after") else 0,
     )
 
 

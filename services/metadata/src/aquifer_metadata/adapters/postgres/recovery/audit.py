@@ -95,6 +95,27 @@ class SqlAuditStore:
                 return
             values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
 
+    async def revise(
+        self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
+    ) -> None:
+        key = to_uuid(topic_id)
+        for each in (*lost, *found):
+            if each.partition < 0 or not 0 <= each.start_offset < each.end_offset:
+                raise InvalidRequestError(
+                    f"no topic has offsets {offsets_text(each.offsets)} in partition {each.partition}"
+                )
+
+        async def work(connection: AsyncConnection) -> None:
+            changes = await change_log.begin(connection)
+            reported = [each._replace(accepted=False) for each in lost]
+            await record_gaps(connection, key, reported, found)
+            if await load_topics(connection, topic.c.topic_id == key):
+                changes.topic_ids.add(key)
+            await changes.finish()
+
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
+
     async def early_deletions(
         self, retention_ms: Mapping[KafkaUuid, int]
     ) -> Sequence[EarlyDeletion]:
@@ -153,12 +174,11 @@ class SqlAuditStore:
 
 
 async def record_gaps(
-    connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap]
+    connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap], found: Sequence[Gap] = ()
 ) -> None:
-    """Merges gaps with a topic's recorded ones. Offsets that were accepted stay so. Idempotent."""
-    if not gaps:
+    """Merges gaps with a topic's recorded ones, and takes out the `found` offsets. Those that were accepted stay so. Idempotent."""
+    if not (numbers := {each.partition for each in (*gaps, *found)}):
         return
-    numbers = {each.partition for each in gaps}
     taken = delete(offset_gap).where(
         offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(numbers)
     )
@@ -170,8 +190,9 @@ async def record_gaps(
     for number in numbers:
         accepted = merged(ranges[number, True])
         result += [Gap(number, each.start, each.stop, accepted=True) for each in accepted]
+        settled = [*accepted, *(each.offsets for each in found if each.partition == number)]
         result += [
-            Gap(number, each.start, each.stop) for each in without(ranges[number, False], accepted)
+            Gap(number, each.start, each.stop) for each in without(ranges[number, False], settled)
         ]
     if result:
         await connection.execute(

@@ -77,6 +77,13 @@ log_start AS (
 UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM gap
 WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.start_offset
 """)
+# The same for a segment that is recorded although its data has not arrived.
+_RESUME_COPY_AT_LOSS: Final = text("""
+UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM (
+  SELECT min(greatest(start_offset, :local_start)) AS start_offset FROM offset_gap
+  WHERE topic_id = :topic_id AND partition = :partition AND NOT accepted AND end_offset > :local_start) gap
+WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.start_offset
+""")
 
 
 async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
@@ -176,3 +183,4 @@ async def _align_offsets(
         await connection.execute(_REWIND_OFFSETS, lost)
     if tiered:
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
+        await connection.execute(_RESUME_COPY_AT_LOSS, tiered)

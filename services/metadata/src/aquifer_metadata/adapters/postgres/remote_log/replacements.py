@@ -7,6 +7,7 @@ from typing import Any, Final
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_compacted_remotely, is_true
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
+from aquifer_core.health.audit import accept_command
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
@@ -48,6 +49,19 @@ SELECT t.configs, {TOPIC_PAUSED} OR {DELETION_SUSPENDED} AS is_recovering,
   EXISTS (SELECT FROM remote_log_partition p
     WHERE (p.topic_id, p.partition) = (t.topic_id, :partition) AND p.delete_state IS NOT NULL) AS is_deleted
 FROM topic t WHERE t.topic_id = :topic_id
+""")
+_OWN: Final = "(topic_id, partition) = (:topic_id, :partition)"
+# The first offset before the last segment's end that is in no segment or is reported as lost, unless that is accepted.
+_FIRST_OPEN_GAP: Final = text(f"""
+SELECT lower((int8multirange(int8range(least(log_start, lower(held)), upper(held))) - (held - reported)) - accepted
+  - int8multirange(int8range(0, coalesce(log_start, 0))))
+FROM (SELECT range_agg(int8range(start_offset, end_offset + 1)) AS held
+    FROM remote_log_segment WHERE {_OWN} AND state = {_FINISHED:d}) segments,
+  (SELECT coalesce(range_agg(int8range(start_offset, end_offset)) FILTER (WHERE accepted), '{{}}') AS accepted,
+    coalesce(range_agg(int8range(start_offset, end_offset)) FILTER (WHERE NOT accepted), '{{}}') AS reported
+    FROM offset_gap WHERE {_OWN}) gaps,
+  (SELECT greatest((SELECT earliest_log_offset FROM remote_log_partition WHERE {_OWN}),
+    (SELECT log_start_offset FROM coordinated_log WHERE {_OWN})) AS log_start) bounds
 """)
 _WAS_FINISHED: Final = text(f"""
 SELECT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = :segment_id AND to_state = {_FINISHED:d})
@@ -133,12 +147,12 @@ async def _take(connection: AsyncConnection, replacement: Replacement) -> Column
 
 async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
     output, tip = replacement.output, replacement.output.topic_id_partition
+    check_inputs(output, replacement.input_ids, await find_overlapping(connection, output))
     if obstacle := await _obstacle(connection, tip, replacement.compacts):
         raise PreconditionError(
             f"no segment of {tip} can be replaced: {obstacle}",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,
         )
-    check_inputs(output, replacement.input_ids, await find_overlapping(connection, output))
 
 
 async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts: bool) -> str:
@@ -163,6 +177,12 @@ async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts
     ):
         if applies:
             return obstacle
+    gap = await connection.scalar(_FIRST_OPEN_GAP, partition_key(tip).values) if compacts else None
+    if gap is not None:
+        return (
+            f"offset {gap} is missing, and a value there would outlive its tombstone if it came back;"
+            f" restore its objects, or give it up with {accept_command(tip.topic, tip.partition)}"
+        )
     if caller := await older_process(connection):
         return f"a process of an earlier release has run in the last minute ({caller}); finish the upgrade"
     return ""

@@ -62,7 +62,7 @@ def segment_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
         "max_timestamp_ms": metadata.max_timestamp_ms,
         "segment_size_bytes": metadata.segment_size_bytes,
         "txn_index_empty": metadata.txn_index_empty,
-        "rewrite": None if metadata.rewrite is None else json.dumps(asdict(metadata.rewrite)),
+        "rewrite": None if metadata.rewrite is None else _rewrite_json(metadata.rewrite),
         **changing_values(metadata),
         "epochs": list(ranges),
         "epoch_starts": [start for start, _ in ranges.values()],
@@ -105,3 +105,8 @@ def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMet
 def gone_segment_row(gone: Mapping[str, Any], changing: Mapping[str, Any]) -> dict[str, Any]:
     """Rebuilds a deleted segment's row from its JSON in the history, as of one event."""
     return {**gone, "segment_id": uuid.UUID(gone["segment_id"]), **changing}
+
+
+def _rewrite_json(rewrite: SegmentRewrite) -> str:
+    """Replicas of an earlier release fail on a field that they do not know."""
+    return json.dumps({key: each for key, each in asdict(rewrite).items() if key != "erased_after"})

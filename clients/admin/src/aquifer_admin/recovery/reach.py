@@ -1,0 +1,82 @@
+"""Works out how far each partition of a rebuild got."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from aquifer_core.cluster_metadata.gaps import without
+
+from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, RebuiltLog
+from aquifer_admin.recovery.rebuild_plan import (
+    PartitionKey,
+    PlannedSegment,
+    PlannedSegments,
+    find_gaps,
+)
+
+Settled = Mapping[tuple[str, int], Sequence[range]]
+"""By topic id and partition, the offsets that are known to be deleted or were given up."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reach:
+    """What the store has of a partition. A broker's disk may have more.
+
+    Attributes:
+        readable_until_offset: The last offset before the first gap; None if nothing precedes that.
+        readable_until_ms: The largest timestamp up to there.
+        newest_ms: The largest timestamp of all, also beyond the gaps.
+        gaps: Those that are not accepted.
+    """
+
+    topic: str
+    topic_id: str
+    partition: int
+    readable_until_offset: int | None
+    readable_until_ms: int | None
+    newest_ms: int | None
+    gaps: Sequence[range]
+
+
+def find_reach(
+    planned: PlannedSegments, journal: RebuiltJournal | None, settled: Settled
+) -> list[Reach]:
+    """Of every partition that has segments or a log in the journal."""
+    logs = {(x.topic, x.topic_id, x.partition): x for x in (journal.partitions if journal else ())}
+    return [
+        _reach(key, planned.get(key, ()), logs.get(key), settled.get(key[1:], ()))
+        for key in sorted(planned.keys() | logs.keys())
+    ]
+
+
+def _reach(
+    key: PartitionKey,
+    segments: Sequence[PlannedSegment],
+    log: RebuiltLog | None,
+    settled: Sequence[range],
+) -> Reach:
+    if log is None:
+        gaps: Sequence[range] = without(find_gaps(segments), settled)
+        whole = range(segments[0].offsets.start, max(each.offsets.stop for each in segments))
+    else:
+        gaps, whole = log.gaps, range(log.start_offset, log.next_offset)
+    stop = gaps[0].start if gaps else whole.stop
+    has_records = bool(without([range(whole.start, stop)], settled))
+    readable = [each.metadata for each in segments if each.is_readable]
+    before = [each.max_timestamp_ms for each in readable if each.end_offset < stop]
+    times = [each.max_timestamp_ms for each in readable]
+    if log is not None:
+        before.append(log.unbroken_ms)
+        times.append(log.newest_ms)
+    return Reach(
+        topic=key[0],
+        topic_id=key[1],
+        partition=key[2],
+        readable_until_offset=stop - 1 if has_records else None,
+        readable_until_ms=_latest(before) if has_records else None,
+        newest_ms=_latest(times),
+        gaps=gaps,
+    )
+
+
+def _latest(times_ms: Sequence[int]) -> int | None:
+    return max((each for each in times_ms if each >= 0), default=None)

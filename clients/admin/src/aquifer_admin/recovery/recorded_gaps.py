@@ -1,0 +1,88 @@
+"""Records the gaps that a rebuild finds among segments, and takes back those whose records have arrived since."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer_core.cluster_metadata.gaps import Gap, merged, without
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.entries import Kind, batch_of, split_entries
+from aquifer_core.journal.logs import log_key
+from aquifer_core.journal.store import JournalStore
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.health import gap_to_pb
+
+from aquifer_admin.cluster.lookup import read_segments
+from aquifer_admin.recovery.clients import Clients
+from aquifer_admin.recovery.rebuild_plan import FINISHED
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.storage import Storage
+
+_GAPS_PER_REQUEST: Final = 10_000
+
+
+async def revise_gaps(
+    metadata: Metadata, topic_id: str, partition: int, field: str, ranges: Sequence[range]
+) -> None:
+    """Sends a partition's offsets as the `lost` or the `found` ones of `ReviseGaps`."""
+    gaps = [gap_to_pb(Gap(partition, each.start, each.stop)) for each in ranges]
+    for start in range(0, len(gaps), _GAPS_PER_REQUEST):
+        await metadata.revise_gaps(
+            topic_id=topic_id, **{field: gaps[start : start + _GAPS_PER_REQUEST]}
+        )
+
+
+async def find_arrived(
+    clients: Clients, where: TopicIdPartition, gaps: Sequence[range], *, has_wal_files: bool
+) -> list[range]:
+    """The offsets of gaps that have their records again.
+
+    Args:
+        has_wal_files: The partition is coordinated, and every file that its journal needs was seen in the store.
+    """
+    held = []
+    for segment in await read_segments(clients.metadata, tip_to_pb(where)):
+        for gap in gaps if segment.state == FINISHED else ():
+            shared = range(
+                max(gap.start, segment.start_offset), min(gap.stop, segment.end_offset + 1)
+            )
+            if shared and await _has_records(clients.storage, segment, shared):
+                held.append(shared)
+    for gap in without(gaps, held) if has_wal_files else ():
+        held += await _in_journal(clients.journal, where, gap)
+    return without(gaps, without(gaps, held))
+
+
+async def _has_records(
+    storage: Storage, segment: segment_pb2.RemoteLogSegmentMetadata, offsets: range
+) -> bool:
+    """A segment that was tiered after the loss spans the gap without them. Compaction passes no open gap."""
+    with suppress(RemoteResourceNotFoundError, CorruptDataError):
+        await storage.describe_segment(metadata=segment)
+        if segment.rewrite.compacted_below > offsets.start:
+            return True
+        for offset in (offsets[0], offsets[-1]):
+            pieces = await storage.fetch_records(
+                metadata=segment, fetch_offset=offset, max_bytes=1, min_one_batch=True
+            )
+            if not (data := b"".join(each.data for each in pieces)):
+                return False
+            batch = RecordBatch(data)
+            is_padding = batch.is_control and min(batch.producer_id, batch.max_timestamp_ms) < 0
+            if batch.base_offset > offset or is_padding:
+                return False
+        return True
+    return False
+
+
+async def _in_journal(journal: JournalStore, where: TopicIdPartition, gap: range) -> list[range]:
+    key, offset, held = log_key(where.topic_id, where.partition), gap.start, list[range]()
+    while offset < gap.stop and (chunks := await journal.chunks({key: offset})):
+        entries = split_entries(b"".join(each.entries for each in chunks))
+        batches = (batch_of(each) for each in entries if each[0] == Kind.BATCH)
+        held = merged([*held, *(range(each.base_offset, each.next_offset) for each in batches)])
+        offset = chunks[-1].end_offset
+    return held

@@ -1,0 +1,95 @@
+"""Keeps a replaced segment until the data of what replaces it has been seen in the store."""
+
+from collections.abc import Sequence
+
+from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.health.audit import ranges_text
+from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager, RetentionCandidate
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shell_arguments
+
+from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.streams import closing
+
+
+def is_replaced(segment: RemoteLogSegmentMetadata) -> bool:
+    """Whether a rewrite or a rebuild has retired it, and no attempt to delete it has begun."""
+    return (
+        segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+        and segment.broker_id == REPLACED_BROKER_ID
+    )
+
+
+def offsets_of(segment: RemoteLogSegmentMetadata, log_start_offset: int = 0) -> range:
+    """Its offsets from the log start on."""
+    return range(max(segment.start_offset, log_start_offset), segment.end_offset + 1)
+
+
+async def seen_in_store(
+    storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata
+) -> RemoteLogSegmentMetadata | None:
+    """The segment as its manifest has it; None unless all its objects exist with their sizes."""
+    try:
+        return (await storage.describe_segment(segment)).metadata
+    except (RemoteResourceNotFoundError, CorruptDataError):
+        return None
+
+
+class Successors:
+    """Looks at each successor once per call."""
+
+    def __init__(self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager) -> None:
+        self._storage = storage
+        self._metadata = metadata
+
+    async def deletable(
+        self, candidates: Sequence[RetentionCandidate], log_start_offset: int
+    ) -> tuple[list[RetentionCandidate], list[AquiferError]]:
+        """The candidates of one partition that may go, and an error for each that is the only holder of some offsets.
+
+        Raises:
+            AquiferError: Metadata or the store did not respond.
+        """
+        replaced = [each.metadata for each in candidates if is_replaced(each.metadata)]
+        held = await self._held(replaced, log_start_offset)
+        kept = {
+            each.segment_id: _only_copy(each, missing)
+            for each in replaced
+            if (missing := without([offsets_of(each, log_start_offset)], held))
+            and await seen_in_store(self._storage, each)
+        }
+        free = [each for each in candidates if each.metadata.segment_id not in kept]
+        return free, list(kept.values())
+
+    async def _held(
+        self, replaced: Sequence[RemoteLogSegmentMetadata], log_start_offset: int
+    ) -> list[range]:
+        if not (wanted := list(filter(None, (offsets_of(x, log_start_offset) for x in replaced)))):
+            return []
+        tip, stop = replaced[0].topic_id_partition, max(each.stop for each in wanted)
+        successors = []
+        async with closing(listed_segments(self._metadata, tip)) as listing:
+            async for each in listing:
+                if each.start_offset >= stop:
+                    break
+                if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
+                    each.start_offset < one.stop and one.start <= each.end_offset for one in wanted
+                ):
+                    successors.append(each)
+        return [offsets_of(each) for each in successors if await seen_in_store(self._storage, each)]
+
+
+def _only_copy(segment: RemoteLogSegmentMetadata, offsets: Sequence[range]) -> AquiferError:
+    tip = segment.topic_id_partition
+    return PreconditionError(
+        f"replaced segment {segment.segment_id.id} is kept, because no other has offsets {ranges_text(offsets)} of"
+        f" {tip.topic}-{tip.partition} in the store; run `aquifer scrub --heal {shell_arguments(tip.topic, tip.partition)}`"
+    )

@@ -1,0 +1,50 @@
+"""Finds the leader's segments that hold the records of a remote one, whatever their bounds."""
+
+from collections.abc import Mapping, Sequence
+
+from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
+from aquifer_core.segment import RemoteLogSegmentMetadata
+
+from aquifer_manager.domain.rewrite.successors import offsets_of
+
+
+def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list[RolledSegment]:
+    """The stable local segments that share offsets with it, in the same leader epochs.
+
+    None stands in for a compacted segment, because it has the values that compaction has erased.
+    """
+    wanted = offsets_of(segment, log.log_start_offset)
+    if segment.is_compacted:
+        return []
+    return [
+        each
+        for each in log.segments
+        if (
+            shared := range(
+                max(each.base_offset, wanted.start), min(each.end_offset + 1, wanted.stop)
+            )
+        )
+        and each.end_offset < log.last_stable_offset
+        and _within(shared, log.lineage()) == _within(shared, segment.segment_leader_epochs)
+    ]
+
+
+def replaces(
+    copies: Sequence[RolledSegment], segment: RemoteLogSegmentMetadata, log_start_offset: int
+) -> bool:
+    """Whether the copies have all its records. Fewer bytes for the same offsets mean that the leader has lost or compacted some."""
+    held = [range(each.base_offset, each.end_offset + 1) for each in copies]
+    if not copies or without([offsets_of(segment, log_start_offset)], held):
+        return False
+    is_cut = copies[0].base_offset > segment.start_offset
+    return is_cut or sum(each.size_bytes for each in copies) >= segment.segment_size_bytes
+
+
+def _within(offsets: range, epochs: Mapping[int, int]) -> dict[int, int]:
+    """The leader epoch that begins at each offset where it changes."""
+    return {
+        max(start, offsets.start): epoch
+        for epoch, start in sorted(epochs.items())
+        if start < offsets.stop
+    }

@@ -1,0 +1,119 @@
+"""Puts the inputs of a rewrite back when its output is lost before they are deleted."""
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, replace
+
+from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.remote_log.replacement import has_outlived, outdated_segments
+from aquifer_core.segment import (
+    IndexType,
+    LogSegmentData,
+    RemoteLogSegmentMetadata,
+    RemoteLogSegmentMetadataUpdate,
+)
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_manager.domain.partitions.assignment import Assignment
+from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.rewrite.successors import is_replaced, seen_in_store
+from aquifer_manager.domain.streams import closing
+
+_FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+
+
+class ReplacedCopies:
+    """Its methods raise `AquiferError` if metadata or the store fails."""
+
+    def __init__(
+        self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, clock: Clock
+    ) -> None:
+        self._storage = storage
+        self._metadata = metadata
+        self._clock = clock
+
+    async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
+        """The replaced segments within its offsets that are intact, and can return no erased key."""
+        if not lost.generation:
+            return []
+        async with closing(
+            listed_segments(self._metadata, lost.topic_id_partition, lost.start_offset)
+        ) as listing:
+            listed = [each async for each in listing]
+        inputs = await self._seen(
+            [
+                each
+                for each in listed
+                if is_replaced(each)
+                and lost.start_offset <= each.start_offset <= each.end_offset <= lost.end_offset
+            ]
+        )
+        newer = [x for x in listed if x.state is _FINISHED and x.generation > lost.generation]
+        later = await self._seen(newer) if inputs and lost.is_compacted else []
+        outdated = outdated_segments(inputs)
+        return [
+            each
+            for each in inputs
+            if each.segment_id.id not in outdated
+            and not any(has_outlived(each, other, [lost]) for other in later)
+        ]
+
+    async def copy(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> None:
+        """Stores it under a new id, because a deletion that has started cannot be taken back."""
+        copy = replace(
+            segment,
+            segment_id=RemoteLogSegmentId.generate(segment.topic_id_partition),
+            state=RemoteLogSegmentState.COPY_SEGMENT_STARTED,
+            broker_id=assignment.broker_id,
+            event_timestamp_ms=self._clock.now_ms(),
+            custom_metadata=None,
+        )
+        data = LogSegmentData(
+            log_segment=_StoredLog(self._storage, segment),
+            offset_index=await self._index(segment, IndexType.OFFSET) or b"",
+            time_index=await self._index(segment, IndexType.TIMESTAMP) or b"",
+            leader_epochs=await self._index(segment, IndexType.LEADER_EPOCH) or b"",
+            transaction_index=await self._index(segment, IndexType.TRANSACTION),
+            producer_snapshot=await self._index(segment, IndexType.PRODUCER_SNAPSHOT),
+        )
+        epoch = assignment.leader_epoch
+        await self._metadata.add_remote_log_segment_metadata(copy, leader_epoch=epoch)
+        result = await self._storage.copy_log_segment_data(copy, data)
+        update = RemoteLogSegmentMetadataUpdate(
+            segment_id=copy.segment_id,
+            event_timestamp_ms=self._clock.now_ms(),
+            state=_FINISHED,
+            broker_id=assignment.broker_id,
+            custom_metadata=result.custom_metadata,
+            reason=f"scrub: copy of {segment.segment_id.id}",
+        )
+        await self._metadata.update_remote_log_segment_metadata(update, leader_epoch=epoch)
+
+    async def _seen(
+        self, segments: Sequence[RemoteLogSegmentMetadata]
+    ) -> list[RemoteLogSegmentMetadata]:
+        return [found for each in segments if (found := await seen_in_store(self._storage, each))]
+
+    async def _index(self, segment: RemoteLogSegmentMetadata, kind: IndexType) -> bytes | None:
+        try:
+            return await self._storage.fetch_index(segment, kind)
+        except RemoteResourceNotFoundError as error:
+            if error.reason is not ErrorReason.INDEX_NOT_FOUND:
+                raise
+            return None
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredLog:
+    """Implements `LogSource`."""
+
+    storage: RemoteStorageManager
+    segment: RemoteLogSegmentMetadata
+
+    @property
+    def size_bytes(self) -> int:
+        return self.segment.segment_size_bytes
+
+    def chunks(self) -> AsyncIterator[bytes | memoryview]:
+        return self.storage.fetch_log_segment(self.segment, 0)

@@ -1,0 +1,170 @@
+"""A rebuild from a store in which some objects have not arrived."""
+
+import builders
+import pytest
+from aquifer_admin.commands.metadata import _report
+from aquifer_admin.recovery.recorded_gaps import find_arrived
+from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.formats.batches.filler import filler
+from aquifer_core.journal.entries import batch_of
+from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.segment import SegmentRewrite
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.request_context import despite_outdated_database
+from fixtures.memory_recovery import PARTITION, MemoryRecovery
+from fixtures.stored_journal import placed
+from rich.console import Console
+
+TIERED = builders.topic_id_partition("tiered")
+
+
+@pytest.fixture
+def lost():
+    made = MemoryRecovery()
+    made.bucket.mirror()
+    return made
+
+
+async def served(lost, partition=PARTITION):
+    return [
+        (each.start_offset, each.end_offset)
+        for each in await lost.database.listed(partition)
+        if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+    ]
+
+
+def reach_of(outcome, partition=PARTITION):
+    rows = _report(outcome, applied=True).document["reach"]
+    [row] = [each for each in rows if each["topic"] == partition.topic]
+    return row["readable_until_offset"], row["readable_until_ms"], row["gaps"]
+
+
+async def test_a_merge_without_its_data_replaces_nothing(lost):
+    lost.bucket.tier(0, 4)
+    lost.bucket.tier(5, 9)
+    merged = lost.bucket.tier(0, 9, rewrite=SegmentRewrite(generation=1))
+    merged.missing_keys.append("merged.log")
+
+    for _ in range(2):
+        outcome = await lost.rebuild()
+        assert outcome.is_complete
+        assert await served(lost) == [(0, 4), (5, 9)]
+        assert reach_of(outcome) == (9, builders.BASE_TIMESTAMP_MS + 9, [])
+        merged.ClearField("missing_keys")
+    [retired] = [each for each in await lost.database.listed() if each.generation]
+    assert retired.broker_id == REPLACED_BROKER_ID
+
+
+@pytest.mark.parametrize("partition", [PARTITION, TIERED], ids=["coordinated", "tiered"])
+@pytest.mark.parametrize("start", [0, 5, 10])
+async def test_a_segment_without_data_keeps_its_place_and_is_a_gap_until_it_arrives(
+    lost, partition, start
+):
+    stored = {each: lost.bucket.tier(each, each + 4, partition) for each in (0, 5, 10)}
+    stored[start].missing_keys.append("late.log")
+
+    assert not (await lost.preview()).is_complete
+    outcome = await lost.rebuild()
+
+    assert not outcome.is_complete
+    assert lost.database.gaps == [range(start, start + 5)]
+    assert await served(lost, partition) == [(0, 4), (5, 9), (10, 14)]
+    until = (start - 1, builders.BASE_TIMESTAMP_MS + start - 1) if start else (None, None)
+    assert reach_of(outcome, partition) == (*until, [f"{start}-{start + 4}"])
+    stored[start].ClearField("missing_keys")
+    assert (await lost.rebuild()).is_complete
+
+
+async def test_the_journal_stands_in_for_a_segment_without_data(lost):
+    entries = [placed(lost.bucket.upload(), each) for each in range(2)]
+    lost.bucket.mirror(*entries)
+    lost.bucket.tier(0, 1).missing_keys.append("late.log")
+
+    assert (await lost.rebuild()).is_complete
+    assert (await served(lost), lost.database.entries()) == ([], entries)
+
+
+async def test_a_missing_first_segment_does_not_raise_the_log_start(lost):
+    lost.bucket.tier(5, 9)
+    [log] = (await lost.rebuild()).journal.partitions
+    assert (log.start_offset, log.gaps) == (0, [range(5)])
+
+
+async def test_a_missing_wal_file_is_a_recorded_gap(lost):
+    stored = [lost.bucket.upload() for _ in range(3)]
+    lost.bucket.mirror(*map(placed, stored, range(3)))
+    del lost.bucket.files[coordinates_of(stored[1]).file]
+
+    assert reach_of(await lost.rebuild()) == (0, 1000, ["1-1"])
+    assert lost.database.gaps == [range(1, 2)]
+
+
+@pytest.mark.parametrize(
+    ("takeover", "writer", "circumstance", "is_left_out"),
+    [
+        (True, (2, 9), "", True),
+        (True, (1, 1), "", True),
+        (False, (1, 2), "", True),
+        (False, (2, 9), "", False),
+        (False, (1, 1), "", False),
+        (True, (2, 9), "stored last", False),
+        (True, (2, 9), "its broker has reached the new owner", False),
+        (True, (2, 9), "a round is missing", False),
+        (True, (2, 9), "kept on request", False),
+    ],
+)
+async def test_a_batch_is_left_out_only_if_its_broker_cannot_have_committed_it(
+    lost, takeover, writer, circumstance, is_left_out
+):
+    bucket = lost.bucket
+    earlier, doubtful, later = bucket.upload(), bucket.upload(), bucket.upload(writer)
+    if circumstance == "stored last":
+        del bucket.files[coordinates_of(doubtful).file]
+        doubtful = bucket.upload()
+    bucket.term += takeover and circumstance.startswith("its broker")
+    bucket.mirror(placed(earlier, 0))
+    bucket.term += takeover and not circumstance.startswith("its broker")
+    if circumstance == "a round is missing":
+        bucket.order()
+    bucket.mirror(placed(later, 1))
+
+    outcome = await lost.rebuild(keep_stale=circumstance == "kept on request")
+
+    file = coordinates_of(doubtful).file
+    files = [coordinates_of(batch_of(each)).file for each in lost.database.entries()]
+    assert files[2:] == ([] if is_left_out else [file])
+    assert outcome.journal.partitions[0].stale_files == ([str(file)] if is_left_out else [])
+
+
+async def test_a_gap_is_closed_by_records_but_not_by_a_segment_that_only_spans_it(lost):
+    for start in (0, 5, 10, 15):
+        lost.bucket.tier(start, start + 4)
+    lost.bucket.mirror(placed(lost.bucket.upload(), 20), placed(lost.bucket.upload(), 22))
+    await lost.rebuild()
+    batches = {
+        0: builders.record_batch(0, 5),
+        5: bytes(filler(range(5, 10), 0).data),
+        10: builders.record_batch(13, 2),
+    }
+
+    async def describe(request):
+        if request.metadata.start_offset not in batches:
+            raise RemoteResourceNotFoundError("its log is not in the store")
+
+    async def fetch(request):
+        return [{"data": batches[request.metadata.start_offset]}]
+
+    lost.bucket.DescribeSegment, lost.bucket.FetchRecords = describe, fetch
+    with despite_outdated_database():
+        found = await find_arrived(lost.clients, PARTITION, [range(2, 22)], has_wal_files=True)
+    assert found == [range(2, 5), range(20, 21)]
+
+
+async def test_the_text_names_the_missing_object_and_how_far_the_partition_got(lost):
+    lost.bucket.tier(0, 4)
+    lost.bucket.tier(5, 9).missing_keys.append("late.log")
+    console = Console(width=250, record=True)
+    console.print(_report(await lost.rebuild(), applied=True).body)
+    text = console.export_text()
+    assert all(each in text for each in ("late.log", "READABLE UNTIL", "5-9"))
