@@ -189,3 +189,15 @@ async def test_status_reports_the_provider_before_any_token_is_refused(coordinat
     [finding] = (each for each in status["findings"] if each["code"] == "provider_unreachable")
     assert (finding["subject"], finding["severity"]) == ("broker 1", "warning")
     assert f"{url}/keys: it answered with HTTP status 503" in finding["cause"]
+
+
+async def test_tokens_work_beside_a_users_file(start, tmp_path):
+    users = tmp_path / "users.properties"
+    users.write_text("alice=her-password\n")
+    samples = Samples()
+    (tmp_path / "the keys.json").write_text(json.dumps({"keys": samples.published}))
+    name, token = next(iter(samples.accepted().items()))
+
+    port = await start(**{"aquifer.sasl.users.file": str(users)})
+
+    assert await verdicts(port, {name: token}) == {name: ACCEPTED}

@@ -143,7 +143,7 @@ class StaticUsers:
         self._verifiers = {
             key: self._derive(*key, password)
             for key, password in passwords.items()
-            if key[1] != "PLAIN"
+            if key[1] in SCRAM_HASHES
         }
         self._passwords, self.login = passwords, login
         return True
