@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing` and `transactions` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -55,6 +55,7 @@ from bench.storage import measure as measure_storage
 from bench.stores import PARTS as STORE_PARTS
 from bench.tracing import measure as measure_tracing
 from bench.transactions import measure as measure_transactions
+from bench.trash import measure as measure_trash
 from rich.console import Console
 from rich.table import Table
 
@@ -82,6 +83,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
+    "trash": {"": measure_trash},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
@@ -111,6 +113,7 @@ LONG = frozenset(
         "stores",
         "tracing",
         "transactions",
+        "trash",
     }
 )
 """Only measured when named, so that the others finish within ten minutes."""

@@ -3,10 +3,12 @@
 import asyncio
 import re
 import shlex
+from dataclasses import replace
 from string import Template
 from typing import NamedTuple
 
 import pytest
+from aquifer_admin.trash.contents import GRACE_VARIABLE
 from fixtures.apache_kafka.cluster import kafka_stack_settings
 from fixtures.apache_kafka.java_clients import JavaClients
 from fixtures.clients.kafka_traffic import consume
@@ -64,6 +66,7 @@ def started(request, tmp_path_factory):
         settings = kafka_stack_settings(
             folder, *programs, 3, transaction_state_log_num_partitions="1"
         )
+    settings = replace(settings, metadata={**settings.metadata, GRACE_VARIABLE: "3600"})
     with running_suite(settings) as suite:
         yield Source(suite, start_replica(suite, topics="served-.*|orders"), request.param)
         if not request.session.testsfailed:
@@ -265,3 +268,44 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
             consume, late.bootstrap, topic.topic, served.stop, start=1
         )
     assert [each.value for each in records][: len(expected)] == expected
+
+
+async def test_the_trash_gives_deleted_segments_to_the_replica(source):
+    topic = await source.topic()
+    await topic.write(4)
+    await topic.tier()
+    await topic.tier()
+    offsets = range(await topic.copy.offset(LATEST))
+    expected = await topic.copy.values(offsets)
+    stack = source.suite.stack
+    command = AdminCommand(
+        **{name: stack.address(name) for name in ("metadata", "storage", "manager")}
+    )
+
+    await (
+        topic.delete()
+        if source.process == "kafka"
+        else topic.delete_records(await topic.offset(LATEST))
+    )
+
+    async def is_trashed():
+        listed = await command.json("trash", "list", topic.topic)
+        return sum(each["offsets"] for each in listed["segments"]) >= len(offsets)
+
+    await eventually(is_trashed, SETTLE_S, 1)
+    restored = Served(source.replica.bootstrap, f"{topic.topic}-restored")
+    done = await command.json("trash", "restore", topic.topic, "--as", restored.topic)
+    assert bool(done["kafka_cluster_id"]) == (source.process == "kafka")
+    await eventually(restored.exists, SETTLE_S, 0.2)
+    assert await restored.values(offsets) == expected
+    if source.process == "kafka":
+        status = (await command.run("status", "--json")).document
+        [left] = [each for each in status["findings"] if each["subject"] == restored.topic]
+        assert "was restored from the trash" in left["cause"]
+        remedy = re.search("`aquifer (.*)`", left["remedy"])[1]
+        await command.json(*shlex.split(remedy.replace("HOST:PORT", source.suite.bootstrap)))
+
+        async def is_gone():
+            return not await restored.exists()
+
+        await eventually(is_gone, SETTLE_S, 0.2)

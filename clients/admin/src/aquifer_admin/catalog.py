@@ -20,6 +20,7 @@ COMMANDS: Final = {
     "cost": "Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless.",
     "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
     "topics": "List, describe, create, change and delete topics.",
+    "trash": "List, restore and erase deleted topics and segments.",
     "segments": "List, describe, verify, rewrap and warm remote segments.",
     "partitions": "Tiering of partitions: offsets, lag, tasks.",
     "groups": "List and describe groups, and reset or copy their offsets.",

@@ -43,6 +43,7 @@ from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
 from aquifer.metadata.v1.transaction_service_pb2_grpc import (
     add_TransactionServiceServicer_to_server,
 )
+from aquifer.metadata.v1.trash_service_pb2_grpc import add_TrashServiceServicer_to_server
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
     add_WalMetadataServiceServicer_to_server,
 )
@@ -89,12 +90,14 @@ from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafk
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
+from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.domain.rollback import RollbackDetector
+from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.audit_servicer import AuditServicer
 from aquifer_metadata.servicer.cluster_metadata_servicer import (
@@ -118,6 +121,7 @@ from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHisto
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.segment_replacement_servicer import SegmentReplacementServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
+from aquifer_metadata.servicer.trash_servicer import TrashServicer
 from aquifer_metadata.servicer.wal_metadata_servicer import WalMetadataServicer
 from aquifer_metadata.settings import MetadataSettings
 
@@ -235,6 +239,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         )
         for loop in _serve_other_clusters(server, database, signal):
             await stack.enter_async_context(loop)
+        await stack.enter_async_context(_serve_trash(settings, server, database, signal))
         await stack.enter_async_context(_lease_loop(settings, stores.brokers))
         await stack.enter_async_context(
             SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
@@ -289,7 +294,12 @@ def _cluster_stores(
             stateless_lease_ms=cluster.stateless_lease_ms,
         ),
         topics=SqlTopicStore(
-            database, signal, defaults, clock=SystemClock(), trace_id=current_trace_id
+            database,
+            signal,
+            defaults,
+            clock=SystemClock(),
+            trace_id=current_trace_id,
+            trash=_trash_policy(settings),
         ),
         configs=SqlConfigStore(database, signal, clock=SystemClock(), trace_id=current_trace_id),
         partitions=SqlPartitionStore(
@@ -322,8 +332,31 @@ def _remote_log_manager(
         forget_batch=remote_log.forget_batch,
         history_ms=remote_log.history_days * _DAY_MS,
         prune_batch=remote_log.prune_batch,
-        undelete_grace_ms=round(remote_log.undelete_grace_s * 1000),
+        undelete_grace_ms=_trash_policy(settings).grace_ms or 0,
     )
+
+
+def _trash_policy(settings: MetadataSettings) -> TrashPolicy:
+    grace_s = settings.remote_log.undelete_grace_s
+    return TrashPolicy(
+        grace_ms=None if grace_s is None else round(grace_s * 1000),
+        final_topics=settings.remote_log.final_deletion_topics,
+    )
+
+
+def _serve_trash(
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+) -> SupervisedLoop:
+    store = SqlTrashStore(
+        database,
+        signal,
+        _trash_policy(settings),
+        clock=SystemClock(),
+        trace_id=current_trace_id,
+        max_partitions=settings.cluster.max_partitions_per_topic,
+    )
+    server.add(add_TrashServiceServicer_to_server, TrashServicer(store))
+    return SupervisedLoop("release of deleted topics", store.release_due, interval_s=5.0)
 
 
 def _serve_conversions(

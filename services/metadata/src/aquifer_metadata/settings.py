@@ -1,9 +1,10 @@
 """Settings of the metadata service; variables begin with `AQUIFER_METADATA_`."""
 
+import re
 from typing import Final, Literal, Self
 
 from aquifer_rpc.settings import Group, ServiceSettings
-from pydantic import Field, NonNegativeFloat, PositiveFloat, PositiveInt, SecretStr, model_validator
+from pydantic import Field, PositiveFloat, PositiveInt, SecretStr, model_validator
 
 PREFIX: Final = "AQUIFER_METADATA_"
 
@@ -84,8 +85,10 @@ class RemoteLogSettings(Group):
     """Segments purged per transaction after a partition is deleted."""
     forget_interval_s: PositiveFloat = 60.0
     """Interval between checks for deleted partitions to purge."""
-    undelete_grace_s: NonNegativeFloat = 0.0
-    """How long a deleted topic's remote data is kept, so that the deletion can be undone."""
+    undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
+    """How long deleted topics and remote segments stay in the trash; 0 makes deletions final. Unset, it is 24 hours, but 0 in a cluster that is older than the trash."""
+    final_deletion_topics: re.Pattern[str] | None = None
+    """A regular expression for the whole names of topics that skip the trash. It is for Apache Kafka, which has no `aquifer.trash.enable`."""
     history_days: PositiveInt = 90
     """Retention of segment history. Entries that describe the current state are always kept."""
     prune_batch: PositiveInt = 1_000

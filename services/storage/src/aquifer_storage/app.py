@@ -17,6 +17,9 @@ from aquifer.storage.v1.journal_mirror_service_pb2_grpc import (
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
+from aquifer.storage.v1.segment_trash_service_pb2_grpc import (
+    add_SegmentTrashServiceServicer_to_server,
+)
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
@@ -60,12 +63,17 @@ from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 from aquifer_storage.domain.ownership.takeover import Takeover
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.remote_storage import RemoteStorage
+from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.intake import TrashIntake
+from aquifer_storage.domain.trash.purge import TrashPurge
+from aquifer_storage.domain.trash.restore import TrashRestore
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.servicer.journal_mirror import JournalMirrorServicer
+from aquifer_storage.servicer.trash import SegmentTrashServicer
 from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
 from aquifer_storage.settings import PREFIX, Backend, CloudSettings, S3Settings, StorageSettings
 
@@ -93,10 +101,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             ReadOnlyObjectStore(backend, settings.key_prefix) if settings.read_only else backend
         )
         ring = key_ring(settings)
-        probes = {"object store": objects.check}
-        if ring is not None:
-            await ring.check()
-            probes["key ring"] = ring.check
+        probes = {"object store": objects.check, **await _key_ring_probe(ring)}
         limits = await work_limits(settings, stack)
         cluster = ClusterIdentity()
         source = await metadata_channel(settings, stack, cluster)
@@ -113,10 +118,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                     interval_s=settings.metadata.interval_s,
                     clusters=clusters,
                 )
-            keys = ObjectKeys(settings.key_prefix)
             identity = StoreIdentity(
                 objects,
-                keys,
+                ObjectKeys(settings.key_prefix),
                 metadata,
                 store_location(settings),
                 address=store_address(settings),
@@ -124,6 +128,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 read_only=settings.read_only,
             )
             probes["store identity"] = identity.probe
+        keys = ObjectKeys(settings.key_prefix)
+        deleting = LimitedObjectStore(objects, limits, Work.DELETE)
+        purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
             objects,
             options=storage_options(settings),
@@ -135,6 +142,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             identity=identity,
             speed=None if isinstance(backend, FilesystemObjectStore) else backend.speed,
             claim_uploads=not isinstance(backend, FilesystemObjectStore),
+            trash=TrashIntake(deleting, keys, metadata.disposal, SystemClock(), purge.expect)
+            if metadata
+            else None,
         )
         stack.push_async_callback(storage.close)
         if metadata is not None and identity is not None:
@@ -209,12 +219,35 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         storage.key_sources += (wal.key_references, mirrors.key_references)
         server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal, mirrors))
         server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors, wal))
-        if not settings.read_only:
-            await stack.enter_async_context(upload_sweeping(settings, backend, identity))
-            await stack.enter_async_context(
-                leftover_sweeping(settings, backend, limits, identity, metadata)
+        server.add(
+            add_SegmentTrashServiceServicer_to_server,
+            SegmentTrashServicer(
+                TrashEntries(objects, keys),
+                purge,
+                TrashRestore(objects, keys, deleter, SystemClock()),
+                storage.trash_keys,
+                storage.require_identity,
+            ),
+        )
+        for loop in (
+            ()
+            if settings.read_only
+            else (
+                trash_purging(purge, identity),
+                upload_sweeping(settings, backend, identity),
+                leftover_sweeping(settings, backend, limits, identity, metadata),
             )
+        ):
+            await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
+
+
+async def _key_ring_probe(ring: KeyRing | None) -> dict[str, Callable[[], Awaitable[None]]]:
+    """Checks the ring once, so that an unusable one fails the start."""
+    if ring is None:
+        return {}
+    await ring.check()
+    return {"key ring": ring.check}
 
 
 def object_store(settings: StorageSettings) -> Store:
@@ -361,6 +394,18 @@ def _guarded(
         return await sweep()
 
     return run
+
+
+def trash_purging(purge: TrashPurge, identity: StoreIdentity | None) -> SupervisedLoop:
+    """The loop that erases what has had its time in the trash."""
+    return SupervisedLoop(
+        "trash purge",
+        _guarded(identity, purge.erase_due),
+        interval_s=2.0,
+        backoff_min_s=2.0,
+        backoff_max_s=600.0,
+        run_deadline_s=_SWEEP_DEADLINE_S,
+    )
 
 
 def upload_sweeping(

@@ -203,7 +203,7 @@ def _add_stored(
         is_left = (cluster.is_asked or bool(running)) and not any(
             one.pending_deletions for one in running
         )
-        own[each.topic_id] = replace(topic, is_left=is_left)
+        own[each.topic_id] = replace(topic, is_left=is_left, is_restored=each.is_restored)
     for key, own in topics.items():
         ordered = sorted(own.values(), key=lambda each: (each.name, each.topic_id))
         clusters[key] = replace(clusters[key], topics=ordered)

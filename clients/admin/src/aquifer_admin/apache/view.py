@@ -64,6 +64,7 @@ class ApacheTopic:
         settings: the effective ones; None unless Kafka was asked.
         logs: by partition number.
         is_left: its cluster no longer tiers it, and no broker is deleting its segments.
+        is_restored: it has come from the trash, and only read replicas have it.
     """
 
     cluster_id: str
@@ -71,6 +72,7 @@ class ApacheTopic:
     logs: Sequence[ApacheLog]
     settings: Retention | None = None
     is_left: bool = False
+    is_restored: bool = False
 
     @property
     def name(self) -> str:

@@ -17,6 +17,7 @@ from aquifer_admin.cluster.retention import Limit
 from aquifer_admin.costs.extents import Kind, read_extents
 from aquifer_admin.costs.model import Assumptions, Bill, Costs, Estimate, TopicCost, estimate_costs
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
+from aquifer_admin.costs.trash import read_trash_costs
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, as_money
 from aquifer_admin.services.connection import Session
@@ -40,6 +41,12 @@ _PENDING: Final = (
     Column(key="unmerged_segments", header="UNMERGED SEGMENTS", show=as_count, justify="right"),
     Column(key="uncompacted_bytes", header="UNCOMPACTED", show=as_bytes, justify="right"),
     Column(key="replaced_bytes", header="REPLACED, NOT DELETED", show=as_bytes, justify="right"),
+)
+_TRASH: Final = (
+    _TOPIC,
+    Column(key="segments", header="SEGMENTS", show=as_count, justify="right"),
+    Column(key="store_bytes", header="IN THE BUCKET", show=as_bytes, justify="right"),
+    Column(key="store_cost", header="COST", show=as_money, justify="right"),
 )
 _ESTIMATED: Final = (
     _TOPIC,
@@ -122,16 +129,24 @@ async def cost(
         topic_in(extents.snapshot, name)
     assumptions = Assumptions(consumers=consumers, zones=zones)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
+    trash = await read_trash_costs(session, prices, only=topics or None)
     document: Document = {
         "prices": asdict(prices),
         "total_cost": _rounded(costs.total_cost),
         "all_diskless_cost": _rounded(costs.all_diskless_cost),
         "topics": [_document(each) for each in costs.topics],
+        "trash": None
+        if trash is None
+        else [asdict(each) | {"store_cost": _rounded(each.store_cost)} for each in trash],
         "assumptions": list(costs.assumed),
         "notices": list(costs.notices),
         "advice": _advice(costs),
     }
-    return Report(document=document, body=_body(costs, document["advice"], price_file))
+    body = _body(costs, document["advice"], price_file)
+    if trash:
+        title = f"In the trash, and not in the totals; {prices.currency} a month at this size"
+        body = stacked(body, table(title, _TRASH, document["trash"]))
+    return Report(document=document, body=body)
 
 
 def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> RenderableType:

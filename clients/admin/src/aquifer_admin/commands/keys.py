@@ -6,7 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.store.keys import read_key_usage, rewrap_key
+from aquifer_admin.store.keys import read_key_usage, rewrap_key, rewrap_trash
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
 from aquifer_admin.terminal.segment_reports import rewrapped_report
@@ -51,20 +51,23 @@ async def rewrap(
     session: Session,
     key: Annotated[str, typer.Argument(metavar="KEY", help="Id of the key to retire.")],
 ) -> Report:
-    """Rewrap every segment, WAL file and mirror object that needs KEY with the active key, including segments unknown to metadata."""
+    """Rewrap every segment, WAL file and mirror object that needs KEY with the active key, including segments in the trash or unknown to metadata."""
     with progress_by_count() as bars:
         outcomes, files, mirrored = await rewrap_key(session, key, as_bars(bars))
+    trashed = await rewrap_trash(session, key)
     report = rewrapped_report(outcomes)
     return Report(
         document={
             **report.document,
             "wal_files_rewrapped": files,
             "mirror_objects_rewrapped": mirrored,
+            "trashed_segments_rewrapped": trashed,
         },
         body=stacked(
             report.body,
             f"WAL files rewrapped: {files}",
             f"Objects of the journal's mirror rewrapped: {mirrored}",
+            f"Segments in the trash rewrapped: {trashed}",
         ),
         exit_code=report.exit_code,
     )

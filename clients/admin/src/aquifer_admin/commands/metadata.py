@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -20,6 +21,7 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.prompts import YesOption, confirm_loss
 from aquifer_admin.terminal.render import (
     Column,
     Report,
@@ -175,12 +177,14 @@ async def confirm(
     write: Annotated[
         bool, typer.Option("--apply", help="Resume expiration. The default is a dry run.")
     ] = False,
+    yes: YesOption = False,
 ) -> Report:
     """Show what retention would delete from recovered topics; with --apply, let it.
 
     Brokers and managers must be running. A topic that cannot be previewed stays paused, and the exit code is 1.
     """
-    found = await expiration.confirm(session, topic, write=write)
+    ask = None if yes else partial(confirm_loss, yes=False)
+    found = await expiration.confirm(session, topic, write=write, ask=ask)
     paused, resumed = found.paused, found.resumed
     rows = [asdict(each) for each in found.partitions]
     failed = any(each.error for each in found.partitions)

@@ -1,7 +1,7 @@
 """`aquifer scrub`: compare metadata with the object store and repair differences."""
 
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated
 
 import typer
@@ -10,12 +10,14 @@ from aquifer_core.health.audit import accept_command
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.output import documents
+from aquifer_admin.output.values import counted
 from aquifer_admin.recovery.scrub import scrub_topic
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.prompts import YesOption, confirm_loss, is_interactive
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 from aquifer_admin.terminal.segment_reports import other_plugin_text
 from aquifer_admin.terminal.units import seconds
@@ -99,6 +101,7 @@ async def scrub(
             parser=seconds, metavar="DURATION", help="Time limit per partition, such as 30m."
         ),
     ] = _RUN_TIMEOUT_S,
+    yes: YesOption = False,
 ) -> Report:
     """Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.
 
@@ -108,6 +111,14 @@ async def scrub(
     options = ScrubOptions(
         heal=heal, accept_loss=accept_loss, shallow=shallow, timeout_s=run_timeout
     )
+    if accept_loss and is_interactive() and not yes:
+        looking = replace(options, heal=False, accept_loss=False)
+        found = await scrub_topic(session, topic, partition, topic_id, looking)
+        if records := found.unhealable_records:
+            confirm_loss(
+                f"This deletes what is left of damaged segments of {topic} with {counted(records, 'record')}.",
+                yes=False,
+            )
     found = await scrub_topic(session, topic, partition, topic_id, options)
     return _report(topic, partition, found, heal=heal)
 

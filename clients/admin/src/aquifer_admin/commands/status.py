@@ -136,6 +136,7 @@ async def status(session: Session) -> Report:
         "unhealthy_partitions": list(map(asdict, health.unhealthy)),
         "moves": list(map(asdict, health.moves)),
         "read_replica": health.replica and _replica_document(health.replica),
+        "trash": health.trash and asdict(health.trash),
     }
     verdict = (
         "Everything is up."
@@ -143,6 +144,8 @@ async def status(session: Session) -> Report:
         else f"Down: {', '.join(document['down']) or 'see the errors'}."
     )
     unasked = health.apache.notices[len(health.apache.failure_notices) :]
+    if health.trash and health.trash.notice:
+        unasked.append(health.trash.notice)
     body = stacked(*_tables(health, document), *unasked, *finding_lines(health.findings), verdict)
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 

@@ -27,11 +27,20 @@ from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
-from aquifer_admin.terminal.prompts import YesOption, confirm
-from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
+from aquifer_admin.terminal.prompts import YesOption, confirm, confirm_loss, is_interactive
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    details,
+    sentences,
+    stacked,
+    table,
+    with_notices,
+)
 from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
+from aquifer_admin.trash.losses import change_text, deletion_texts
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 
@@ -190,7 +199,7 @@ async def create(
         str | None,
         typer.Option(
             metavar="ID",
-            help="Reuse a topic id: undoes a deletion that has not started, or attaches rebuilt remote segments.",
+            help="Reuse a topic id: restores a topic from the trash, or attaches rebuilt remote segments.",
         ),
     ] = None,
     validate_only: CheckOnly = False,
@@ -233,9 +242,12 @@ async def delete(
     topic_id: TopicIdOption = None,
     yes: YesOption = False,
 ) -> Report:
-    """Delete topics with their remote data."""
+    """Delete topics with their remote data. `aquifer trash restore` undoes that within the grace period."""
     if not yes:
-        confirm(f"Delete {', '.join(topics)} with all remote data?")
+        texts = await deletion_texts(session, topics) if is_interactive() else []
+        confirm(
+            f"Delete {', '.join(topics)} with all remote data?", sentences(texts) if texts else None
+        )
     return _outcomes("Deleted", await delete_topics(session.metadata, topics, topic_id))
 
 
@@ -267,8 +279,9 @@ async def alter(
         typer.Option("--partitions", min=1, max=MAX_INT32, help="New total number of partitions."),
     ] = None,
     validate_only: CheckOnly = False,
+    yes: YesOption = False,
 ) -> Report:
-    """Change settings of a topic, or add partitions."""
+    """Change settings of a topic, or add partitions. If that deletes records now, it asks first; without a terminal it warns."""
     changes = [
         *_changes("set", assign),
         *_changes("append", append),
@@ -282,6 +295,8 @@ async def alter(
         raise typer.BadParameter(
             "nothing to change; pass --set, --unset, --append, --subtract or --partitions"
         )
+    loss = await change_text(session, topic, changes) if changes and not yes else None
+    confirm_loss(loss, yes=validate_only)
     done = await alter_topic(
         session.metadata,
         topic,
@@ -293,7 +308,12 @@ async def alter(
     title = "Would be extended" if validate_only else "Extended"
     parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
     if done.settings is not None:
-        parts.append(with_notices(_settings(topic, done.settings), done.notices))
+        parts.append(
+            with_notices(
+                _settings(topic, done.settings),
+                [*done.notices, *([loss] if loss and validate_only else ())],
+            )
+        )
     return replace(
         parts[0],
         document=parts[-1].document | parts[0].document,

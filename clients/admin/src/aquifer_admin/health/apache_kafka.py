@@ -148,10 +148,15 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
     for each in cluster.topics:
         if each.is_left:
             options = f"--topic-id={shell_word(each.topic_id)} --heal --bootstrap HOST:PORT"
+            cause = f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {each.name}, but it still has segments"
+            when = ""
+            if each.is_restored:
+                cause = f"topic {each.name} was restored from the trash for read replicas, and its segments never expire"
+                when = "once they are read, "
             yield FindingCode.SEGMENTS_LEFT.found(
                 each.name,
-                f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {each.name}, but it still has segments",
-                f"delete them with `aquifer scrub {shell_arguments(each.name, options=options)}`",
+                cause,
+                f"{when}delete them with `aquifer scrub {shell_arguments(each.name, options=options)}`",
             )
 
 

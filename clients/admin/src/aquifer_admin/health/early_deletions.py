@@ -50,7 +50,7 @@ async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]
                     f"Apache Kafka has deleted offsets {offsets_text(gone)} of {name}-{each.partition},"
                     f" although the topic's retention is {limits[each.topic_id].text}",
                     "unless DeleteRecords or an earlier setting was meant to do that,"
-                    f" look for their segments in the trash (aquifer trash list {shell_arguments(name)})",
+                    f" look for their segments in the trash with `aquifer trash list {shell_arguments(name)}`",
                     [(name, each.partition)],
                 )
             )

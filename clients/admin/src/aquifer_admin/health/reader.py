@@ -51,6 +51,7 @@ from aquifer_admin.health.tiering import (
     tiering_findings,
     tiering_totals,
 )
+from aquifer_admin.health.trash import TrashSummary, read_trash_summary
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
@@ -88,6 +89,7 @@ class Health:
     throttle: int | None = None
     apache: Apache = field(default_factory=Apache)
     replica: ReplicaState | None = None
+    trash: TrashSummary | None = None
 
 
 async def read_health(session: Session) -> Health:
@@ -132,6 +134,7 @@ async def read_health(session: Session) -> Health:
         if not topic.is_copy_disabled and (row.failing_task or not topic.is_copy_delayed)
     ]
     health.partitions = _totals(snapshot, health.apache)
+    health.trash = await read_trash_summary(session.metadata) if is_trusted else None
     health.findings = errors_first(
         [
             *health.findings,

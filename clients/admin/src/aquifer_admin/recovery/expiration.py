@@ -1,6 +1,6 @@
 """Previews and resumes the expiration of topics that a recovery has paused."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
@@ -13,6 +13,7 @@ from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, topic_in
 from aquifer_admin.cluster.managed import find_manager
+from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 
 
@@ -28,6 +29,7 @@ class Expiring:
     segments: int | None = None
     bytes: int | None = None
     end_offset: int | None = None
+    records: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,8 +41,14 @@ class Confirmation:
     partitions: Sequence[Expiring]
 
 
-async def confirm(session: Session, topic: str | None, *, write: bool) -> Confirmation:
-    """Previews the paused topics, or one. With `write`, resumes those whose partitions could all be previewed."""
+async def confirm(
+    session: Session, topic: str | None, *, write: bool, ask: Callable[[str], None] | None = None
+) -> Confirmation:
+    """Previews the paused topics, or one. With `write`, resumes those whose partitions could all be previewed.
+
+    Args:
+        ask: Is told first what that deletes, if anything, and raises to prevent it.
+    """
     snapshot = await session.metadata.snapshot()
     named = snapshot.topics if topic is None else [topic_in(snapshot, topic)]
     paused = [each for each in named if is_expiration_paused(each)]
@@ -51,6 +59,12 @@ async def confirm(session: Session, topic: str | None, *, write: bool) -> Confir
     )
     failed = {each.topic for each in partitions if each.error}
     resumed = [each.name for each in paused if write and each.name not in failed]
+    losing = [each for each in partitions if each.topic in resumed and each.records]
+    if ask and losing:
+        records, topics = sum(each.records or 0 for each in losing), {each.topic for each in losing}
+        ask(
+            f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}."
+        )
     for name in resumed:
         await resume(session, name)
     return Confirmation(
@@ -70,7 +84,7 @@ async def _preview(
     )
     addresses = {each.broker_id: each.broker_log_address for each in snapshot.brokers}
     try:
-        local = await _local_preview(session, addresses.get(partition.leader), tip)
+        log = await _local_preview(session, addresses.get(partition.leader), tip)
         remote = []
         if topic.configs.get("remote.storage.enable", "").strip().lower() == "true":
             manager, _ = await find_manager(session, tip)
@@ -83,6 +97,7 @@ async def _preview(
             ]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)
+    local = log.retention_preview
     ends = [each.end_offset for each in remote] + ([local.end_offset] if local.segments else [])
     return Expiring(
         topic=topic.name,
@@ -92,6 +107,7 @@ async def _preview(
         segments=local.segments + len(remote),
         bytes=local.size_bytes + sum(each.segment_size_bytes for each in remote),
         end_offset=max(ends, default=None),
+        records=max(0, max(ends, default=-1) + 1 - log.log_start_offset),
     )
 
 
@@ -107,7 +123,7 @@ async def resume(session: Session, topic: str) -> None:
 
 async def _local_preview(
     session: Session, address: str | None, tip: partition_pb2.TopicIdPartition
-) -> broker_pb2.RetentionPreview:
+) -> broker_pb2.LogDescription:
     if not address:
         raise UnavailableError("no leader with remote storage enabled; see `aquifer status`")
     response = await session.broker(address).describe_logs(
@@ -115,4 +131,4 @@ async def _local_preview(
     )
     if not response.logs[0].HasField("retention_preview"):
         raise UnavailableError("the leader has not loaded the log yet; retry")
-    return response.logs[0].retention_preview
+    return response.logs[0]

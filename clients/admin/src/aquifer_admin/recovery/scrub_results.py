@@ -61,3 +61,12 @@ class Scrubbed:
         """Whether records of an existing topic stay unreadable."""
         unhealed = any(not each.healed and each.action != "extra" for _, each in self.findings)
         return self.audit is not None and (unhealed or bool(self.wal))
+
+    @property
+    def unhealable_records(self) -> int:
+        """The number of offsets in missing or corrupt segments that have no remedy."""
+        return sum(
+            each.segment.end_offset - each.segment.start_offset + 1
+            for _, each in self.findings
+            if each.action in ("missing", "corrupt") and not each.remedy
+        )

@@ -16,6 +16,7 @@ from aquifer.metadata.v1 import metadata_topic_service_pb2 as metadata_topic_pb2
 from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as remote_store_pb2
+from aquifer.metadata.v1 import trash_service_pb2 as trash_pb2
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_metadata_pb2
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
@@ -30,6 +31,7 @@ from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicSer
 from aquifer.metadata.v1.read_replica_service_pb2_grpc import ReadReplicaServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE, READ_REPLICA_OF
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
@@ -239,6 +241,18 @@ class Metadata(Peer):
         )
         self.admit_new_cluster = Unary(
             self, remote_store.AdmitNewCluster, remote_store_pb2.AdmitNewClusterRequest
+        )
+
+        trash = TrashServiceStub(self.channel)
+        self.describe_trash = Unary(self, trash.DescribeTrash, trash_pb2.DescribeTrashRequest)
+        self.list_deleted_topics = Stream(
+            self, trash.ListDeletedTopics, trash_pb2.ListDeletedTopicsRequest
+        )
+        self.release_deleted_topics = Unary(
+            self, trash.ReleaseDeletedTopics, trash_pb2.ReleaseDeletedTopicsRequest
+        )
+        self.reserve_restored_topic = Unary(
+            self, trash.ReserveRestoredTopic, trash_pb2.ReserveRestoredTopicRequest
         )
 
         wal_metadata = WalMetadataServiceStub(self.channel)

@@ -3,10 +3,12 @@
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as cluster_manifest_pb2
 from aquifer.storage.v1 import journal_mirror_service_pb2 as journal_mirror_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as segments_pb2
+from aquifer.storage.v1 import segment_trash_service_pb2 as trash_pb2
 from aquifer.storage.v1 import wal_storage_service_pb2 as wal_storage_pb2
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
 from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceStub
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 
 from aquifer_admin.services.calls import Stream, Unary
@@ -65,6 +67,14 @@ class Storage(Peer):
         self.list_key_references = Stream(
             self, segments.ListKeyReferences, segments_pb2.ListKeyReferencesRequest
         )
+
+        trash = SegmentTrashServiceStub(self.channel)
+        self.list_trash = Stream(self, trash.ListTrash, trash_pb2.ListTrashRequest)
+        self.restore_segments = Stream(
+            self, trash.RestoreSegments, trash_pb2.RestoreSegmentsRequest
+        )
+        self.empty_trash = Unary(self, trash.EmptyTrash, trash_pb2.EmptyTrashRequest)
+        self.rewrap_trash = Unary(self, trash.RewrapTrash, trash_pb2.RewrapTrashRequest)
 
         wal_storage = WalStorageServiceStub(self.channel)
         self.scan_wal_files = Stream(

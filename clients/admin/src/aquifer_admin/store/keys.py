@@ -90,12 +90,24 @@ async def rewrap_key(
     return outcomes, response.rewrapped, response.mirror_objects
 
 
+async def rewrap_trash(session: Session, key_id: str) -> int:
+    """Rewraps the segments in the trash, and returns their number. Call it after `rewrap_key`, since segments move there."""
+    storage = await _newest_replica(session)
+    try:
+        return (await storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id)).rewrapped
+    except AquiferError as error:
+        if is_unsupported(error):
+            return 0
+        raise
+
+
 async def _newest_replica(session: Session) -> Storage:
-    """During an upgrade, an older replica would overlook the mirror objects that a newer one has encrypted."""
+    """During an upgrade, an older replica would overlook the mirror objects and the trash of a newer one."""
+    ranks = {}
     for storage in session.storage_replicas:
-        if (await storage.get_capabilities()).knows_mirror_keys:
-            return storage
-    return session.storage
+        found = await storage.get_capabilities()
+        ranks[storage] = (found.has_trash, found.knows_mirror_keys)
+    return max(ranks, key=ranks.__getitem__)
 
 
 async def _active_keys(session: Session) -> set[str]:

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Concatenate, ParamSpec
 import typer
 from aquifer_core.errors import (
     AquiferError,
+    ErrorReason,
     InvalidRequestError,
     PreconditionError,
     RemoteResourceNotFoundError,
@@ -32,6 +33,7 @@ from aquifer_admin.terminal.kafka_options import (
 )
 from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
+from aquifer_admin.trash.contents import hint_for
 
 P = ParamSpec("P")
 
@@ -210,12 +212,22 @@ async def _explained(
     except (InvalidRequestError, PreconditionError, RemoteResourceNotFoundError) as error:
         if tool and await does_not_apply():
             raise InvalidRequestError(f"this command {text}") from error
+        if hint := await _trash_hint(session, error):
+            raise type(error)(hint, reason=error.reason, metadata=error.metadata) from error
         raise
     if tool and report.exit_code and await does_not_apply():
         raise InvalidRequestError(f"this command {text}")
     if nodes_only and await does_not_apply():
         return with_notices(report, [f"This command {text}."])
     return report
+
+
+async def _trash_hint(session: Session, error: AquiferError) -> str | None:
+    """Whoever asks about a missing topic learns that it was deleted, and how to get it back."""
+    if error.reason is ErrorReason.TOPIC_NOT_FOUND and (name := error.metadata.get("topic")):
+        with suppress(AquiferError):
+            return await hint_for(session.metadata, name)
+    return None
 
 
 def _parameters(options: dict[str, tuple[Any, Any]]) -> list[inspect.Parameter]:

@@ -10,7 +10,8 @@ import typer
 from aquifer_core.text.escaping import escaped
 from rich.console import RenderableType
 
-from aquifer_admin.terminal.render import print_aside
+from aquifer_admin.terminal.errors import print_error
+from aquifer_admin.terminal.render import print_aside, sentences
 
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")]
@@ -34,6 +35,23 @@ def confirm(question: str, subject: RenderableType | None = None) -> None:
         print_aside(subject)
     with interruptible():
         typer.confirm(escaped(question), abort=True, err=True)
+
+
+def confirm_loss(text: str | None, *, yes: bool) -> None:
+    """Asks before a change that deletes records. A script without a terminal gets a warning instead, and goes on.
+
+    Args:
+        text: Says what is deleted; None if nothing is.
+
+    Raises:
+        Abort: the answer is no.
+    """
+    if text is None or yes:
+        return
+    if is_interactive():
+        confirm("Continue?", sentences([text]))
+    else:
+        print_error(f"warning: {text}")
 
 
 @contextmanager

@@ -28,6 +28,7 @@ from aquifer_admin.segments.explanations import Explanation, read_explanations
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import ConversionState, read_conversion
+from aquifer_admin.trash.contents import Trash, read_trash
 from aquifer_admin.wal.journal import read_shards
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
@@ -114,6 +115,9 @@ class Queries:
 
     async def wal(self) -> Reading[Wal]:
         return await self._read_of_cluster("wal", self._wal)
+
+    async def trash(self) -> Reading[Trash]:
+        return await self._read_of_cluster("trash", lambda: read_trash(self._session))
 
     async def usage(self) -> Reading[Usage]:
         """Shared by all pages, so that on a large cluster none has to wait for its own."""

@@ -170,7 +170,9 @@ class BrokerNode:
         dynamic = DynamicConfig(self.config, self.view)
         declare = await parts.start_declarations(starting, channel)
         logs = await enter(
-            parts.log_manager(dynamic.current(), self.view.cluster_id or "", self._clock, declare)
+            parts.log_manager(
+                dynamic.current(), self.view.cluster_id or "", self._clock, declare, channel
+            )
         )
         claim = BrokerIdClaim(
             metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation

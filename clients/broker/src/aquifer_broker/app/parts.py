@@ -12,6 +12,7 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.known_bounds import declare_log_starts
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.app.deleted_topics import ask_fates
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.listening import inter_broker_listener, peer_endpoint
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -84,8 +85,9 @@ def log_manager(
     cluster_id: str,
     clock: Clock,
     declare_starts: DeclareStarts = declare_nothing,
+    metadata: Channel | None = None,
 ) -> LogManager:
-    """The manager of the configured log dirs."""
+    """The manager of the configured log dirs. With `metadata`, it keeps the logs of deleted topics."""
     return LogManager(
         config.log_dirs,
         broker_id=config.node_id,
@@ -95,6 +97,7 @@ def log_manager(
         clock=clock,
         lost_log_dirs=config.lost_log_dirs,
         declare_starts=declare_starts,
+        ask_fates=partial(ask_fates, metadata) if metadata else None,
     )
 
 

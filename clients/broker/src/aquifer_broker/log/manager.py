@@ -1,8 +1,8 @@
 """Manages all logs of a broker across its log dirs."""
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final, Self
 from weakref import WeakValueDictionary
@@ -20,6 +20,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
+from aquifer_broker.log.dirs.trash import TrashedLog
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
@@ -28,6 +29,7 @@ from aquifer_broker.log.resources import DeclareStarts, LogResources, declare_no
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.tail.log import Tail
+from aquifer_broker.log.trash_keeper import AskFates, TrashKeeper
 
 logger = structlog.get_logger(__name__)
 
@@ -55,12 +57,14 @@ class LogManager:
         clock: Clock | None = None,
         lost_log_dirs: Collection[KafkaUuid] = (),
         declare_starts: DeclareStarts = declare_nothing,
+        ask_fates: AskFates | None = None,
     ) -> None:
         """Nothing is touched before the context is entered.
 
         Args:
             log_dirs: `log.dirs`.
             lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
+            ask_fates: Says which deleted topics can be restored. Without it, their logs are not kept.
         """
         self.declare_starts: Final = declare_starts
         self._clock = clock or SystemClock()
@@ -79,6 +83,7 @@ class LogManager:
         self._locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
         self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
+        self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
         self._offline_listeners: list[Callable[[Path], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
@@ -103,6 +108,9 @@ class LogManager:
         for path in self._dirs.leftovers:
             self._cleaner.schedule([path], 0)
         await self._running.enter_async_context(self._maintenance)
+        if self._trash:
+            await self._trash.load(self._dirs.online)
+            await self._running.enter_async_context(self._trash.loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -172,7 +180,9 @@ class LogManager:
         log_dir: Path | None = None,
         is_new: bool = False,
     ) -> PartitionLog:
-        """The existing log, loaded, or a new one. Idempotent. A log of another topic id under the same name is put aside and deleted.
+        """The existing log, loaded, or the one in the trash, or a new one. Idempotent.
+
+        A log of another topic id under the same name goes to the trash.
 
         Args:
             config: The topic's configuration; None: the defaults.
@@ -187,11 +197,17 @@ class LogManager:
         async with self._lock(key):
             log = self._logs.get(key)
             if key in self._tails or (log and log.topic_id_partition != topic_id_partition):
-                await self._remove(key, DELETE_SUFFIX)
+                await self._discard(key)
                 log = None
             if log is None:
-                home = await self._find_home(topic_id_partition, log_dir, is_new=is_new)
-                log = await self._load(topic_id_partition, config or self._default_config, home)
+                restored = await self._restore(topic_id_partition)
+                home = restored or self._find_home(topic_id_partition, log_dir, is_new=is_new)
+                log = await self._load(
+                    topic_id_partition,
+                    config or self._default_config,
+                    home,
+                    was_closed=home.was_clean and not restored,
+                )
                 self._logs[key] = log
                 self._by_topic.setdefault(key[0], set()).add(log)
                 if log.recovery_point < log.active_base_offset:
@@ -209,7 +225,9 @@ class LogManager:
         """An empty tail, in place of any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         async with self._lock(key):
-            if key in self._logs or key in self._tails:
+            if key in self._logs and not self.has(topic_id_partition):
+                await self._discard(key)
+            elif key in self._logs or key in self._tails:
                 await self._remove(key, DELETE_SUFFIX)
             tail = Tail(topic_id_partition, config, self._clock, self._maintenance.announce)
             self._tails[key] = tail
@@ -221,10 +239,18 @@ class LogManager:
         async with self._lock((topic, partition)):
             await self._remove((topic, partition), DELETE_SUFFIX)
 
-    async def delete_strays(self, known: Iterable[TopicIdPartition]) -> list[TopicIdPartition]:
+    async def discard_log(self, topic: str, partition: int) -> None:
+        """Moves the log of a deleted topic to the trash; idempotent."""
+        async with self._lock((topic, partition)):
+            await self._discard((topic, partition))
+
+    async def delete_strays(
+        self, known: Iterable[TopicIdPartition], topic_ids: Container[KafkaUuid] | None = None
+    ) -> list[TopicIdPartition]:
         """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
 
-        A directory without a readable topic id counts as known when its name is.
+        A directory without a readable topic id counts as known when its name is. A log whose topic is not among `topic_ids` returns
+        if that topic is restored from the trash.
         """
         ids = {(each.topic, each.partition): each.topic_id for each in known}
         strays = []
@@ -233,7 +259,10 @@ class LogManager:
                 continue
             async with self._lock(key):
                 logger.warning("stray_log_put_aside", topic=key[0], partition=key[1])
-                await self._remove(key, STRAY_SUFFIX)
+                if self._trash and topic_id and topic_ids is not None and topic_id not in topic_ids:
+                    await self._discard(key, is_proven=False)
+                else:
+                    await self._remove(key, STRAY_SUFFIX)
             strays.append(TopicIdPartition(topic_id or KafkaUuid.ZERO, *key))
         for key in list(self._dirs.unsettled()):
             if key not in ids:
@@ -326,16 +355,22 @@ class LogManager:
         for listener in self._growth_listeners:
             listener(size_bytes)
 
-    async def _find_home(
-        self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
-    ) -> LogDir:
+    async def _restore(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
+        """Clears the partition's name of other topics' logs. If it has none of its own, one from the trash is put back."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
             await on_disk(self._dirs.settle, topic_id_partition)
-        is_stored = self._dirs.has(key)
-        if is_stored and self._dirs.topic_id_of(key) not in (None, topic_id_partition.topic_id):
+        if self._dirs.has(key):
+            if self._dirs.topic_id_of(key) in (None, topic_id_partition.topic_id):
+                return None
             logger.warning("log_of_other_topic_deleted", partition=str(topic_id_partition))
-            await self._remove(key, DELETE_SUFFIX)
+            await self._discard(key)
+        return await self._trash.put_back(topic_id_partition) if self._trash else None
+
+    def _find_home(
+        self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
+    ) -> LogDir:
+        is_stored = self._dirs.has((topic_id_partition.topic, topic_id_partition.partition))
         home = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
         if not is_stored and not is_new:
             self._may_have_lost_records = True
@@ -344,13 +379,18 @@ class LogManager:
         return home
 
     async def _load(
-        self, topic_id_partition: TopicIdPartition, config: LogConfig, home: LogDir
+        self,
+        topic_id_partition: TopicIdPartition,
+        config: LogConfig,
+        home: LogDir,
+        *,
+        was_closed: bool,
     ) -> PartitionLog:
         with home.guard, needs_free_file(home.path):
             directory = await on_disk(self._dirs.prepare, home, topic_id_partition)
         checkpoints = home.checkpoints.of(
             (topic_id_partition.topic, topic_id_partition.partition),
-            clean_shutdown=home.was_clean,
+            clean_shutdown=was_closed,
         )
         log = await PartitionLog.open(
             directory, topic_id_partition, config, self._resources(home), checkpoints
@@ -378,7 +418,28 @@ class LogManager:
             gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
         self._cleaner.schedule([gone], log.config.file_delete_delay_ms)
 
-    async def _remove(self, key: _Key, suffix: str) -> None:
+    async def _discard(self, key: _Key, *, is_proven: bool = True) -> None:
+        await self._moves.cancel(key)
+        topic_id = self._dirs.topic_id_of(key) if self._dirs.has(key) else None
+        if not self._trash or topic_id is None:
+            await self._remove(key, DELETE_SUFFIX)
+            return
+        home, log = self._dirs.home_of(key), self._logs.get(key)
+        offsets = log or home.checkpoints.of(key, clean_shutdown=False)
+        start_offset, config = offsets.log_start_offset, log.config if log else self._default_config
+        if path := await self._remove(key, STRAY_SUFFIX):
+            trashed = TrashedLog(
+                topic_id_partition=TopicIdPartition(topic_id, *key),
+                home=home,
+                directory=path,
+                log_start_offset=start_offset or 0,
+                delete_delay_ms=config.file_delete_delay_ms,
+                is_proven=is_proven,
+            )
+            with suppress(LogStorageError, TooManyOpenFilesError):
+                await self._trash.add(trashed)
+
+    async def _remove(self, key: _Key, suffix: str) -> Path | None:
         await self._moves.cancel(key)
         log = self._logs.pop(key, None) or self._tails.pop(key, None)
         if log is not None:
@@ -387,17 +448,18 @@ class LogManager:
                 del self._by_topic[key[0]]
             if isinstance(log, Tail):
                 log.close()
-                return
+                return None
             await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):
             # If a missing dir returns, its log is a stray; a renamed log is deleted at the next
             # start.
-            return
+            return None
         if path is not None and suffix == DELETE_SUFFIX:
             delay_ms = (log.config if log else self._default_config).file_delete_delay_ms
             self._cleaner.schedule([path], delay_ms)
+        return path
 
     def _dir_failed(self, path: Path) -> None:
         for listener in self._offline_listeners:

@@ -126,4 +126,5 @@ def active_segment(
         max_bytes=config.segment_bytes,
         roll_after_ms=min(roll_after_ms, LONG_MAX),
         idle_roll_at_ms=min(*idle_ms, LONG_MAX) if idle_ms else None,
+        max_timestamp_ms=max_timestamp_ms,
     )

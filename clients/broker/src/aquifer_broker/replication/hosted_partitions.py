@@ -213,7 +213,9 @@ class HostedPartitions:
             if self._node_id in each.replicas and not opens_on_demand(topic)
         ]
         self._known_at_start = frozenset(known)
-        await self._logs.delete_strays(known)
+        await self._logs.delete_strays(
+            known, {each.topic_id for each in self._view.topics.values()}
+        )
         self._dirty.update(dict.fromkeys(self._view.topics))
         await self._apply()
 
@@ -391,12 +393,15 @@ class HostedPartitions:
             listener(hosted)
 
     async def _apply(self) -> None:
-        while self._deleted:
-            topic = self._deleted[0]
-            for each in topic.partitions:
-                await self._remove(topic.id_of(each.partition), deleted=True)
-            self._deleted.pop(0)
-        while self._dirty:
+        while self._deleted or self._dirty:
+            if self._deleted:
+                topic = self._deleted[0]
+                for each in topic.partitions:
+                    await self._remove(topic.id_of(each.partition), deleted=True)
+                self._deleted.pop(0)
+                # It may have been restored, and its logs opened, before their removal.
+                self._dirty[topic.name] = None
+                continue
             # A topic that changes while it is applied has to be applied again.
             names, self._dirty = self._dirty, {}
             try:
@@ -550,7 +555,7 @@ class HostedPartitions:
             return
         if not (has_log or was_hosted):
             return
-        await self._logs.delete_log(topic, partition)
+        await (self._logs.discard_log if deleted else self._logs.delete_log)(topic, partition)
         self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
 
     def _notify_stopped(

@@ -66,6 +66,12 @@ _TABLE: Final = (
         "Suspends compaction and retention by time and size. Set by `aquifer metadata rebuild`, removed by `aquifer metadata confirm`.",
     ),
     define(
+        "aquifer.trash.enable",
+        _B,
+        True,
+        "Keeps the topic's deleted segments, and the topic if it is deleted, in the trash for the cluster's grace period.",
+    ),
+    define(
         "cleanup.policy",
         _LIST,
         ("delete",),

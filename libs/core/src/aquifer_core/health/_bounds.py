@@ -150,7 +150,7 @@ def _finding(where: TopicIdPartition, loss: Loss) -> Finding:
     name = f"{where.topic}-{where.partition}"
     offsets = offsets_text(range(loss.start_offset, loss.end_offset))
     remedy = (
-        f"look for their segments in the trash (aquifer trash list {shell_arguments(where.topic)}),"
+        f"look for their segments in the trash with `aquifer trash list {shell_arguments(where.topic)}`,"
         f" or accept the loss with {accept_command(where.topic, where.partition)}"
     )
     if loss.move in _FALLS:

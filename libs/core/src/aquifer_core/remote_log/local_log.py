@@ -34,12 +34,14 @@ class ActiveSegment:
         max_bytes: the effective `segment.bytes`.
         roll_after_ms: the first record with a later timestamp rolls it.
         idle_roll_at_ms: when it is rolled even if no record arrives; None: never.
+        max_timestamp_ms: its largest record timestamp; not positive if that is unknown.
     """
 
     size_bytes: int
     max_bytes: int
     roll_after_ms: int
     idle_roll_at_ms: int | None
+    max_timestamp_ms: int = 0
 
 
 class RetentionPreview(NamedTuple):

@@ -69,6 +69,12 @@ _SERVICES: Final = {
         "GetCapabilities": Rule(_ALL),
         "ListKeyReferences": Rule(_OPERATOR | _VIEWER),
     },
+    "aquifer.storage.v1.SegmentTrashService": {
+        "ListTrash": Rule(_OPERATOR | _VIEWER),
+        "RestoreSegments": Rule(_OPERATOR, audited=True),
+        "EmptyTrash": Rule(_OPERATOR, audited=True),
+        "RewrapTrash": Rule(_OPERATOR, audited=True),
+    },
     "aquifer.storage.v1.WalStorageService": {
         "PutWalFile": Rule(_BROKER),
         "ReadWalFile": Rule(_BROKER | _OPERATOR),
@@ -124,6 +130,14 @@ _SERVICES: Final = {
         "ListStalledDeletions": Rule(_ANY),
         "ListRemotePartitions": Rule(_ANY),
         "ListRemoteUsage": Rule(_ANY),
+    },
+    "aquifer.metadata.v1.TrashService": {
+        "DescribeTrash": Rule(_ANY),
+        "GetDisposal": Rule(_ANY),
+        "ListDeletedTopics": Rule(_ANY),
+        "GetTopicFates": Rule(_BROKER),
+        "ReleaseDeletedTopics": Rule(_OPERATOR, audited=True),
+        "ReserveRestoredTopic": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.KafkaClusterService": {
         "ReportKafkaBroker": Rule(_BROKER),

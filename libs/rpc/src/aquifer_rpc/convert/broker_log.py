@@ -106,6 +106,7 @@ def _active_to_pb(active: ActiveSegment) -> pb.ActiveSegment:
         max_bytes=active.max_bytes,
         roll_after_ms=active.roll_after_ms,
         idle_roll_at_ms=active.idle_roll_at_ms,
+        max_timestamp_ms=active.max_timestamp_ms,
     )
 
 
@@ -115,4 +116,5 @@ def _active_from_pb(active: pb.ActiveSegment) -> ActiveSegment:
         max_bytes=active.max_bytes,
         roll_after_ms=active.roll_after_ms,
         idle_roll_at_ms=active.idle_roll_at_ms if active.HasField("idle_roll_at_ms") else None,
+        max_timestamp_ms=active.max_timestamp_ms,
     )

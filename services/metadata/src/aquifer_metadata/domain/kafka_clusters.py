@@ -23,6 +23,7 @@ class KafkaTopic(NamedTuple):
     segments: int = 0
     other_plugin_segments: int = 0
     unchecked_segments: int = 0
+    is_restored: bool = False
 
 
 class LedPartition(NamedTuple):

@@ -33,7 +33,9 @@ class RemoteStore(Protocol):
         """The store that metadata describes."""
         ...
 
-    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+    async def bind(
+        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
+    ) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
         ...
 

@@ -8,8 +8,11 @@ from typing import Final
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
+from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
@@ -35,6 +38,7 @@ class GrpcMetadataView:
 
     def __init__(self, channel: Channel) -> None:
         self._store = RemoteStoreServiceStub(channel)
+        self._trash = TrashServiceStub(channel)
         self._log = RemoteLogMetadataServiceStub(channel)
 
     async def binding(self) -> StoreBinding | None:
@@ -92,13 +96,42 @@ class GrpcMetadataView:
             for name in names
         ]
 
-    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+    async def bind(
+        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
+    ) -> None:
         """Replace the expected binding."""
         request = pb.PutStoreBindingRequest(
             binding=pb.StoreBinding(**asdict(binding)),
             expected=pb.StoreBinding(**asdict(expected)) if expected else None,
+            predates_trash=predates_trash,
         )
         await call_unary(self._store.PutStoreBinding, request)
+
+    async def has_trash_by_default(self) -> bool:
+        """False from an older service."""
+        try:
+            found = await call_unary(self._trash.DescribeTrash, trash_pb.DescribeTrashRequest())
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return False
+            raise
+        return bool(found.is_on_by_default)
+
+    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
+        """An older service has no trash."""
+        request = trash_pb.GetDisposalRequest(segment_id=convert.segment_id_to_pb(segment_id))
+        try:
+            found = await call_unary(self._trash.GetDisposal, request, deadline_s=_OWNER_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return Disposal()
+            raise
+        return Disposal(
+            keep_ms=found.keep_ms,
+            reason=found.reason,
+            cluster_id=found.cluster_id,
+            grace_ms=found.grace_ms,
+        )
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         """The last finished segments of the most recently written partitions."""

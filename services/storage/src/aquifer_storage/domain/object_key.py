@@ -55,10 +55,7 @@ class ObjectKeys:
     @staticmethod
     def start_of(partition: TopicIdPartition, start_offset: int) -> str:
         """Return how the keys of segments with this start offset begin, below the store's prefix."""
-        if not _TOPIC.fullmatch(partition.topic):
-            raise InvalidRequestError(
-                f"{partition.topic!r} is not a legal topic name", reason=ErrorReason.INVALID_TOPIC
-            )
+        check_topic_name(partition.topic)
         return f"{partition.topic}-{partition.topic_id}/{partition.partition}/{start_offset:020d}-"
 
     def segment_id_of(self, keys: SegmentKeys) -> RemoteLogSegmentId:
@@ -85,6 +82,14 @@ class ObjectKeys:
             return None
         match = _ANY.fullmatch(key, len(self.prefix))
         return self.prefix + match[1] if match else None
+
+
+def check_topic_name(name: str) -> None:
+    """Raise `InvalidRequestError` unless the name is legal in Kafka."""
+    if not _TOPIC.fullmatch(name):
+        raise InvalidRequestError(
+            f"{name!r} is not a legal topic name", reason=ErrorReason.INVALID_TOPIC
+        )
 
 
 def keys_of_base(base: str) -> SegmentKeys:

@@ -38,6 +38,8 @@ from aquifer_storage.domain.read.stored_chunks import StoredChunks
 from aquifer_storage.domain.read.warming import SegmentWarmer, WarmProgress
 from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
+from aquifer_storage.domain.trash.data_keys import TrashKeys
+from aquifer_storage.domain.trash.intake import TrashIntake
 from aquifer_storage.domain.write.segment_writer import SegmentWriter
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 
@@ -61,6 +63,7 @@ class RemoteStorage(RemoteStorageManager):
         claim_uploads: bool = False,
         identity: StoreIdentity | None = None,
         speed: StoreSpeed | None = None,
+        trash: TrashIntake | None = None,
     ) -> None:
         speed = speed or StoreSpeed()
         limits = limits or WorkLimits()
@@ -76,10 +79,14 @@ class RemoteStorage(RemoteStorageManager):
         self.writer_version = writer_version
         self._manifests = ManifestStore(objects, keys, options.manifest_cache_bytes)
         self.identity = identity
-        self.key_sources: list[KeySource] = [partial(segment_references, self._manifests)]
-        """One for each kind of encrypted data in the store."""
         self._threads = CpuThreads(options.cpu_threads)
         self._transforms = SegmentTransforms(key_ring, options)
+        self.trash_keys = TrashKeys(objects, keys, self._transforms)
+        self.key_sources: list[KeySource] = [
+            partial(segment_references, self._manifests),
+            self.trash_keys.references,
+        ]
+        """One for each kind of encrypted data in the store."""
         opened = OpenedSegments(self._manifests, self._transforms)
         parts = IndexParts(fetching, keys, encrypts=key_ring is not None)
         self._tables = ChunkTables(parts, opened, options.table_cache_chunks)
@@ -102,6 +109,7 @@ class RemoteStorage(RemoteStorageManager):
             speed=speed,
             claims=UploadClaims(copying, key_prefix) if claim_uploads else None,
             owner=identity.owner if identity else None,
+            trash=trash,
         )
         self._reader = SegmentReader(
             parts, opened, self._tables, self.chunks, threads=self._threads
@@ -227,7 +235,7 @@ class RemoteStorage(RemoteStorageManager):
         return await self._reader.fetch_index(metadata, index_type)
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Deletes every object of the segment; idempotent."""
+        """Moves the segment to the trash, or deletes every object of it; idempotent."""
         await self.delete_segment(metadata)
 
     async def delete_segment(self, metadata: RemoteLogSegmentMetadata) -> bool:
@@ -235,7 +243,10 @@ class RemoteStorage(RemoteStorageManager):
         await self.require_identity()
         found = await self.writer.delete(metadata)
         self._manifests.forget(metadata)
+        cached = self._tables.peek(metadata)
         self._tables.forget(metadata)
+        if cached is not None:  # the chunks of a restored segment are cached under its origin's id
+            metadata = cached.metadata
         self.chunks.forget(metadata)
         if self._held_chunks is not None:
             await self._held_chunks.forget(metadata.segment_id.id)

@@ -197,4 +197,5 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             active_key_id=await self._storage.active_key_id() or "",
             read_only=self._read_only,
             knows_mirror_keys=True,
+            has_trash=True,
         )

@@ -10,6 +10,7 @@ from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
 from aquifer_broker.log.dirs.inventory import Inventory
 from aquifer_broker.log.dirs.log_dir import STRAY_SUFFIX, unique_name
+from aquifer_broker.log.dirs.trash import NOTE_NAME
 
 logger = structlog.get_logger(__name__)
 
@@ -55,6 +56,7 @@ def _put_back(stray: Path, key: tuple[str, int]) -> Path:
     checkpoints.forget(key)
     checkpoints.save()
     (log_dir / CLEAN_SHUTDOWN_NAME).unlink(missing_ok=True)
+    (stray / NOTE_NAME).unlink(missing_ok=True)
     stray.rename(path)
     fsync_directory(log_dir)
     logger.warning("stray_log_adopted", path=str(path), stray=stray.name)

@@ -111,11 +111,16 @@ async def fetch_leader_epochs(
                 error=error.message,
             )
     first = checkpoint[0] if checkpoint else None
+    named = epochs_named_by(finished)
     older = [
         entry
-        for entry in epochs_named_by(finished)
+        for entry in named
         if first is None or (entry.epoch < first.epoch and entry.start_offset < first.start_offset)
     ]
+    if first is not None:
+        # The checkpoint begins at the log start of its time, and segments from the trash can be older.
+        same = (each for each in named if each.epoch == first.epoch)
+        checkpoint = [min([first, *same], key=lambda each: each.start_offset), *checkpoint[1:]]
     return LeaderEpochCache([*older, *checkpoint]).entries
 
 

@@ -237,6 +237,7 @@ class ActiveSegment(_message.Message):
     MAX_BYTES_FIELD_NUMBER: _builtins.int
     ROLL_AFTER_MS_FIELD_NUMBER: _builtins.int
     IDLE_ROLL_AT_MS_FIELD_NUMBER: _builtins.int
+    MAX_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     size_bytes: _builtins.int
     """Bytes of its records."""
     max_bytes: _builtins.int
@@ -245,6 +246,8 @@ class ActiveSegment(_message.Message):
     """The first record with a later timestamp rolls it."""
     idle_roll_at_ms: _builtins.int
     """When it is rolled even if no record arrives; absent: never."""
+    max_timestamp_ms: _builtins.int
+    """Largest record timestamp; -1 when unknown. Earlier releases omit it."""
     def __init__(
         self,
         *,
@@ -252,10 +255,11 @@ class ActiveSegment(_message.Message):
         max_bytes: _builtins.int = ...,
         roll_after_ms: _builtins.int = ...,
         idle_roll_at_ms: _builtins.int | None = ...,
+        max_timestamp_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms", "idle_roll_at_ms", b"idle_roll_at_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms", "idle_roll_at_ms", b"idle_roll_at_ms", "max_bytes", b"max_bytes", "roll_after_ms", b"roll_after_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms", "idle_roll_at_ms", b"idle_roll_at_ms", "max_bytes", b"max_bytes", "max_timestamp_ms", b"max_timestamp_ms", "roll_after_ms", b"roll_after_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__idle_roll_at_ms: _TypeAlias = _typing.Literal["idle_roll_at_ms"]  # noqa: Y015
     _WhichOneofArgType__idle_roll_at_ms: _TypeAlias = _typing.Literal["_idle_roll_at_ms", b"_idle_roll_at_ms"]  # noqa: Y015

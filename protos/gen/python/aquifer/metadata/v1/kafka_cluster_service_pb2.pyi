@@ -529,6 +529,7 @@ class KafkaTopic(_message.Message):
     SEGMENTS_FIELD_NUMBER: _builtins.int
     OTHER_PLUGIN_SEGMENTS_FIELD_NUMBER: _builtins.int
     UNCHECKED_SEGMENTS_FIELD_NUMBER: _builtins.int
+    IS_RESTORED_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -541,6 +542,8 @@ class KafkaTopic(_message.Message):
     """Those of them that another storage plugin wrote."""
     unchecked_segments: _builtins.int
     """Those of them that were imported without a look at the store, so that either plugin may have written them."""
+    is_restored: _builtins.bool
+    """It was restored from the trash, and only read replicas have it."""
     def __init__(
         self,
         *,
@@ -550,10 +553,11 @@ class KafkaTopic(_message.Message):
         segments: _builtins.int = ...,
         other_plugin_segments: _builtins.int = ...,
         unchecked_segments: _builtins.int = ...,
+        is_restored: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "name", b"name", "other_plugin_segments", b"other_plugin_segments", "segments", b"segments", "topic_id", b"topic_id", "unchecked_segments", b"unchecked_segments"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "is_restored", b"is_restored", "name", b"name", "other_plugin_segments", b"other_plugin_segments", "segments", b"segments", "topic_id", b"topic_id", "unchecked_segments", b"unchecked_segments"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -942,6 +942,7 @@ class GetCapabilitiesResponse(_message.Message):
     ACTIVE_KEY_ID_FIELD_NUMBER: _builtins.int
     READ_ONLY_FIELD_NUMBER: _builtins.int
     KNOWS_MIRROR_KEYS_FIELD_NUMBER: _builtins.int
+    HAS_TRASH_FIELD_NUMBER: _builtins.int
     max_message_data_bytes: _builtins.int
     """Largest `data` of a message."""
     max_segment_bytes: _builtins.int
@@ -968,6 +969,8 @@ class GetCapabilitiesResponse(_message.Message):
     """The service refuses every write to the store."""
     knows_mirror_keys: _builtins.bool
     """`ListKeyReferences` and `RewrapWalFiles` cover the journal's mirror."""
+    has_trash: _builtins.bool
+    """The service has `SegmentTrashService`, and `ListKeyReferences` covers the trash."""
     def __init__(
         self,
         *,
@@ -984,10 +987,11 @@ class GetCapabilitiesResponse(_message.Message):
         active_key_id: _builtins.str = ...,
         read_only: _builtins.bool = ...,
         knows_mirror_keys: _builtins.bool = ...,
+        has_trash: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "knows_mirror_keys", b"knows_mirror_keys", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "read_only", b"read_only", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "has_trash", b"has_trash", "knows_mirror_keys", b"knows_mirror_keys", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "read_only", b"read_only", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1022,7 +1026,7 @@ class ListKeyReferencesResponse(_message.Message):
     key_id: _builtins.str
     """The key-encryption key."""
     kind: _builtins.str
-    """Kind of data: `segment`, `wal` or `journal`."""
+    """Kind of data: `segment`, `trash`, `wal` or `journal`."""
     object_key: _builtins.str
     """The object that holds the wrapped data key."""
     def __init__(

@@ -184,7 +184,7 @@ class RemoteStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteLogSegmentData(self, request, context):
-        """Deletes every object of a segment. Succeeds if they are already deleted.
+        """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """

@@ -89,7 +89,7 @@ class RemoteStorageServiceStub:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
     """
     DeleteLogSegmentData: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]
-    """Deletes every object of a segment. Succeeds if they are already deleted.
+    """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -212,7 +212,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     * `DATA_LOSS` (CHECKSUM_MISMATCH): stored bytes are corrupt.
     """
     DeleteLogSegmentData: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]  # type: ignore[assignment]
-    """Deletes every object of a segment. Succeeds if they are already deleted.
+    """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -362,7 +362,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_storage_service_pb2.DeleteLogSegmentDataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DeleteLogSegmentDataResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteLogSegmentDataResponse]]:
-        """Deletes every object of a segment. Succeeds if they are already deleted.
+        """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """

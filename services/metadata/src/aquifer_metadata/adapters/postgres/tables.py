@@ -181,6 +181,8 @@ cluster = Table(
     Column("admission", Text, nullable=False, server_default="admitted"),
     Column("defaults", JSONB, nullable=False, server_default="[]"),
     Column("defaults_change_at", DateTime(timezone=True)),
+    # Neither the database nor the store is older than the trash.
+    Column("trash_by_default", Boolean, nullable=False, server_default="false"),
 )
 
 cluster_change = Table(
@@ -269,6 +271,23 @@ topic_partition = Table(
     Column("resumed_at", JSONB, nullable=False, server_default="[]"),
     Index("topic_partition_by_leader", "leader"),
     Index("topic_partition_by_replica", "replicas", postgresql_using="gin"),
+)
+
+deleted_topic = Table(
+    "deleted_topic",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("name", Text, nullable=False),
+    Column("configs", JSONB, nullable=False),
+    # By number, the replicas, ISR, epochs and known bounds of each.
+    Column("partitions", JSONB, nullable=False),
+    # The rows that those tables had.
+    Column("group_offsets", JSONB, nullable=False),
+    Column("share_states", JSONB, nullable=False),
+    Column("deleted_ms", BigInteger, nullable=False),
+    Column("kept_until_ms", BigInteger, nullable=False),
+    # Set while the topic is being filled with this one's segments from the trash.
+    Column("restored_from", Uuid),
 )
 
 conversion_report = Table(
@@ -593,6 +612,9 @@ kafka_topic = Table(
     metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("cluster_id", Text, nullable=False),
+    # Set for a topic that only read replicas have, made from this one's segments in the trash.
+    Column("restored_from", Uuid),
+    Column("restored_name", Text),
 )
 
 # From its leader's last report, which the broker's next one need not repeat.

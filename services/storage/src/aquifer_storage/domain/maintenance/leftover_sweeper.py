@@ -1,7 +1,7 @@
 """Deletes the objects of failed copies: those left by a crash, and those the store wrote after their deletion.
 
-An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted if it has no manifest and is older than
-any copy may take. Unproven objects are logged and left alone.
+An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted if it has no manifest, is not in the
+trash, and is older than any copy may take. Unproven objects are logged and left alone.
 
 Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a mark under the manifest's key, which fails if
 a manifest exists and makes any late copy fail, then deletes the other objects. The second deletes the mark once that is old too.
@@ -24,6 +24,7 @@ from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import MANIFEST_SUFFIX, ObjectKeys, SegmentKeys, keys_of_base
 from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, StoreClock
+from aquifer_storage.domain.trash.entries import TrashCursor, TrashEntries
 from aquifer_storage.domain.write.segment_deleter import SWEEP_REASON, has_our_manifest
 
 logger = structlog.get_logger(__name__)
@@ -91,8 +92,11 @@ class LeftoverSweeper:
         swept = unproven = 0
         examples: list[str] = []
         failure: AquiferError | None = None
+        trash = TrashCursor(TrashEntries(self._objects, self._keys))
         async for group in self._groups():
             if group.newest_ms >= newest_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+                continue
+            if await trash.has(group.keys):
                 continue
             if not await self._is_ours(group):
                 unproven += len(group.found)

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
+from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -21,8 +22,18 @@ class MetadataView(Protocol):
         """The store that metadata describes; may raise `BindingUnsupportedError`."""
         ...
 
-    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+    async def bind(
+        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
+    ) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
+        ...
+
+    async def has_trash_by_default(self) -> bool:
+        """Whether the cluster is not older than the trash."""
+        ...
+
+    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
+        """What to do with a segment that is being deleted; see the contract of TrashService."""
         ...
 
     async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:

@@ -13,8 +13,9 @@ from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundErr
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.manifest.codec import with_envelope
+from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.manifest.store import ManifestStore, segment_not_found
-from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
 from aquifer_storage.domain.transform.envelope import Envelope
@@ -35,6 +36,17 @@ class Rewrapped:
     def is_rewrapped(self) -> bool:
         """Whether the manifest was written."""
         return self.previous_key_id != self.key_id
+
+
+async def with_active_key(
+    data: bytes, manifest: Manifest, transforms: SegmentTransforms
+) -> tuple[bytes, str]:
+    """Return the encoded manifest of an encrypted segment with its data key wrapped anew, and the id of the active key."""
+    envelope, segment_id = manifest.encryption, manifest.data_metadata.segment_id.id
+    assert envelope is not None
+    ring = transforms.ring_for(segment_id, envelope)
+    wrapped = await ring.wrap(await transforms.unwrap(segment_id, envelope))
+    return with_envelope(data, Envelope(cipher=envelope.cipher, key=wrapped)), wrapped.key_id
 
 
 class Rewrapper:
@@ -78,32 +90,30 @@ class Rewrapper:
         envelope = stored.manifest.encryption
         if envelope is None:
             return Rewrapped()
-        segment_id = metadata.segment_id.id
-        ring = self._transforms.ring_for(segment_id, envelope)
+        ring = self._transforms.ring_for(metadata.segment_id.id, envelope)
         previous = envelope.key.key_id
         if await ring.active_key_id() == previous:
             return Rewrapped(previous_key_id=previous, key_id=previous)
-        data_key = await self._transforms.unwrap(segment_id, envelope)
-        wrapped = await ring.wrap(data_key)
-        renewed = with_envelope(data, Envelope(cipher=envelope.cipher, key=wrapped))
+        renewed, key_id = await with_active_key(data, stored.manifest, self._transforms)
         if not await self._manifests.replace(metadata, renewed, found=data):
             return None
-        await self._withdraw_if_deleted(metadata)
+        await self._withdraw_if_deleted(metadata, stored.keys)
         logger.info(
             "segment_rewrapped",
             segment_id=str(metadata.segment_id),
             previous_key_id=previous,
-            key_id=wrapped.key_id,
+            key_id=key_id,
         )
-        return Rewrapped(previous_key_id=previous, key_id=wrapped.key_id)
+        return Rewrapped(previous_key_id=previous, key_id=key_id)
 
-    async def _withdraw_if_deleted(self, metadata: RemoteLogSegmentMetadata) -> None:
+    async def _withdraw_if_deleted(
+        self, metadata: RemoteLogSegmentMetadata, keys: SegmentKeys
+    ) -> None:
         """Delete the manifest again when another process deleted the segment meanwhile, in a store without conditional writes.
 
         A deletion removes the manifest, indexes, log, and then the manifest again. So either it
         removes this manifest too, or the log is already deleted.
         """
-        keys = self._keys.of(metadata)
         if await self._objects.size_bytes(keys.log) is None:
             await self._objects.delete([keys.manifest])
             raise segment_not_found(metadata)

@@ -107,7 +107,7 @@ class SegmentVerifier:
             try:
                 data = await self._threads.run(opened_part, transform, part, location, data)
                 if part is BundlePart.REMOTE_LOG_INDEX:
-                    parse_table(manifest.metadata, data)
+                    parse_table(manifest.data_metadata, data)
             except CorruptDataError as error:
                 findings.append(_finding(INDEXES_PART, error.message, position=location.position))
         return bundle, findings
@@ -196,10 +196,10 @@ def _readable(
     data = bundle[location.position : location.position + location.size_bytes]
     try:
         opened = transform.open_part(BundlePart.REMOTE_LOG_INDEX, data)
-        table = parse_table(manifest.metadata, opened)
+        table = parse_table(manifest.data_metadata, opened)
     except CorruptDataError:
         return None
-    return ReadableSegment(metadata=manifest.metadata, table=table, transform=transform)
+    return ReadableSegment(metadata=manifest.data_metadata, table=table, transform=transform)
 
 
 def _finding(

@@ -2,10 +2,14 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
+from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
+
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
-from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.manifest.store import ManifestStore
+from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.wal.keys import WalKeys
 
@@ -34,6 +38,9 @@ class StoreSampler:
         absent = await self._absent(
             key for keys in sampled.values() for key in (keys.manifest, keys.log)
         )
+        for keys in sampled.values():
+            if keys.log in absent and keys.manifest not in absent and await self._is_restored(keys):
+                absent.remove(keys.log)
         lacking = {
             segment_id: keys.manifest if keys.manifest in absent else keys.log
             for segment_id, keys in sampled.items()
@@ -55,6 +62,15 @@ class StoreSampler:
         async for each in self._objects.list_objects(folder):
             if each.key >= base:
                 return True
+        return False
+
+    async def _is_restored(self, keys: SegmentKeys) -> bool:
+        """Whether the segment has come from the trash, and its log is in the place of its origin."""
+        with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
+            log = (
+                await ManifestStore(self._objects, self._keys, cache_bytes=1).read(keys)
+            ).keys.log
+            return log != keys.log and not await self._absent([log])
         return False
 
     async def _wal_keys(self) -> list[str]:

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
@@ -17,7 +18,7 @@ from aquifer_storage.domain.manifest.json_fields import JsonFields
 from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLocation, StoredLog
 from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 """The newest readable version. Version 1 is written where possible, for older services."""
 LARGEST_MARK_BYTES: Final = 512
 """Size threshold: failed-copy markers are smaller, manifests larger."""
@@ -25,6 +26,8 @@ _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
 _COMPACTED: Final = 3
 """With or without a bundle. An older service must not take the segment for a full copy."""
+_RESTORED: Final = 4
+"""With or without a bundle. An older service would look for the data beside the manifest, and take a mark for a failed copy's."""
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _MAX_LOG_BYTES: Final = 1 << 62
 """The sizes of a segment's objects must add up within 64 bits."""
@@ -32,6 +35,8 @@ _ABANDONED: Final = "abandoned"
 _BUNDLE: Final = "bundle"
 _REWRITE: Final = "rewrite"
 _OWNER: Final = "owner"
+_ORIGIN: Final = "origin"
+_RESTORED_AS: Final = "restored_as"
 _ENCRYPTION: Final = "encryption"
 """The last field before there were checksums."""
 _CHECKSUM: Final = "checksum"
@@ -43,8 +48,10 @@ def encode_manifest(manifest: Manifest) -> bytes:
     log = manifest.log
     bundle = manifest.bundle
     version = _WITHOUT_BUNDLE if bundle is None else _WITH_BUNDLE
+    if manifest.metadata.is_compacted:
+        version = _COMPACTED
     document: dict[str, object] = {
-        "format_version": _COMPACTED if manifest.metadata.is_compacted else version,
+        "format_version": _RESTORED if manifest.origin else version,
         "writer_version": manifest.writer_version,
         "metadata": _metadata_document(manifest.metadata),
         "log": {
@@ -66,6 +73,14 @@ def encode_manifest(manifest: Manifest) -> bytes:
     }
     if (owner := manifest.owner) is not None:
         document[_OWNER] = {"cluster_id": owner.cluster_id, "external": owner.external}
+    if (origin := manifest.origin) is not None:
+        partition = origin.topic_id_partition
+        document[_ORIGIN] = {
+            "topic_id": str(partition.topic_id),
+            "topic": partition.topic,
+            "partition": partition.partition,
+            "segment_id": str(origin.id),
+        }
     if bundle is not None:
         document[_BUNDLE] = base64.b64encode(bundle).decode()
     return _checksummed(document)
@@ -88,8 +103,21 @@ def encode_abandoned(reason: str) -> bytes:
     return _dumped({"format_version": _WITHOUT_BUNDLE, _ABANDONED: reason})
 
 
+def encode_restored(target: str) -> bytes:
+    """Encode the mark beside data that a restored segment uses. `target` is that one's manifest key, without the store's prefix."""
+    return _dumped({"format_version": _RESTORED, _RESTORED_AS: target})
+
+
+def restored_as(data: bytes) -> str | None:
+    """Return the target of a mark of `encode_restored`; None for anything else."""
+    with suppress(CorruptSegmentError):
+        if _RESTORED_AS.encode() in data[:64]:
+            return JsonFields.parse(data, "mark").text(_RESTORED_AS)
+    return None
+
+
 def decode_manifest(data: bytes, key: str) -> Manifest | None:
-    """Decode a manifest; None for a tombstone.
+    """Decode a manifest; None for the mark of a failed copy, or of data that was restored elsewhere.
 
     Raises:
         CorruptSegmentError: the document is malformed or contradicts itself.
@@ -99,7 +127,7 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
     if fields.has(_CHECKSUM):
         if not _is_intact(data, fields.sha256(_CHECKSUM)):
             raise CorruptSegmentError(f"manifest {key} does not match its checksum")
-    elif fields.names()[-1:] not in ([_ENCRYPTION], [_ABANDONED]):
+    elif fields.names()[-1:] not in ([_ENCRYPTION], [_ABANDONED], [_RESTORED_AS]):
         raise CorruptSegmentError(
             f"manifest {key} has an unexpected field in place of its checksum"
         )
@@ -110,11 +138,11 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
             reason=ErrorReason.SCHEMA_MISMATCH,
             metadata={"found": str(version), "expected": str(FORMAT_VERSION)},
         )
-    if fields.has(_ABANDONED):
+    if fields.has(_ABANDONED) or fields.has(_RESTORED_AS):
         return None
     try:
         parts = _decode_parts(fields.fields("indexes"))
-        has_bundle = version == _WITH_BUNDLE or (version == _COMPACTED and fields.has(_BUNDLE))
+        has_bundle = version == _WITH_BUNDLE or (version >= _COMPACTED and fields.has(_BUNDLE))
         return Manifest(
             metadata=_decode_metadata(fields.fields("metadata")),
             log=_decode_log(fields.fields("log")),
@@ -123,6 +151,7 @@ def decode_manifest(data: bytes, key: str) -> Manifest | None:
             writer_version=fields.text("writer_version"),
             encryption=_decode_encryption(fields),
             owner=_decode_owner(fields.fields(_OWNER)) if fields.has(_OWNER) else None,
+            origin=_decode_id(fields.fields(_ORIGIN)) if version == _RESTORED else None,
         )
     except CorruptSegmentError:
         raise
@@ -154,15 +183,19 @@ def _metadata_document(metadata: RemoteLogSegmentMetadata) -> dict[str, object]:
     }
 
 
-def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
-    epochs = fields.fields("segment_leader_epochs")
+def _decode_id(fields: JsonFields) -> RemoteLogSegmentId:
     partition = TopicIdPartition(
         topic_id=KafkaUuid.parse(fields.text("topic_id")),
         topic=fields.text("topic"),
         partition=fields.int32("partition"),
     )
+    return RemoteLogSegmentId(partition, KafkaUuid.parse(fields.text("segment_id")))
+
+
+def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
+    epochs = fields.fields("segment_leader_epochs")
     return RemoteLogSegmentMetadata(
-        segment_id=RemoteLogSegmentId(partition, KafkaUuid.parse(fields.text("segment_id"))),
+        segment_id=_decode_id(fields),
         start_offset=fields.integer("start_offset"),
         end_offset=fields.integer("end_offset"),
         broker_id=fields.int32("broker_id"),

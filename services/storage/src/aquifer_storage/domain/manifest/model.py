@@ -2,13 +2,14 @@
 
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
+from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.manifest.custom_metadata import RemoteLogIndexLocation, encode_chunks
@@ -70,6 +71,7 @@ class Manifest:
         writer_version: version of the writer.
         bundle: the stored index bundle if it is inline; None if it is a separate object.
         owner: who copied the segment; None if the writer did not know.
+        origin: for a segment that was restored from the trash, the one whose data objects it uses.
     """
 
     metadata: RemoteLogSegmentMetadata
@@ -79,6 +81,12 @@ class Manifest:
     encryption: Envelope | None = None
     bundle: bytes | None = None
     owner: SegmentOwner | None = None
+    origin: RemoteLogSegmentId | None = None
+
+    @property
+    def data_metadata(self) -> RemoteLogSegmentMetadata:
+        """The metadata under the id that names the data objects, and that their chunks and encryption are bound to."""
+        return replace(self.metadata, segment_id=self.origin) if self.origin else self.metadata
 
     @property
     def bundle_bytes(self) -> int:
@@ -100,7 +108,7 @@ class Manifest:
     def custom_metadata(self) -> bytes | None:
         """The remote log index or its location; None if the manifest must be read anyway."""
         index = self.parts.get(BundlePart.REMOTE_LOG_INDEX)
-        if index is None or not index.size_bytes or self.encryption is not None:
+        if index is None or not index.size_bytes or self.encryption is not None or self.origin:
             return None
         if self.bundle is not None:
             return self._chunks(self.bundle[index.position : index.position + index.size_bytes])

@@ -15,7 +15,12 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.concurrency.in_order import in_order
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
-from aquifer_storage.domain.manifest.codec import decode_manifest, encode_abandoned, encode_manifest
+from aquifer_storage.domain.manifest.codec import (
+    decode_manifest,
+    encode_abandoned,
+    encode_manifest,
+    restored_as,
+)
 from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import (
     MANIFEST_SUFFIX,
@@ -36,7 +41,7 @@ _Listed = tuple[str, Mapping[str, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredManifest:
-    """A manifest and how large its object is. Only a listing sets `missing_keys`."""
+    """A manifest and how large its object is. The data keys of a restored segment are its origin's. Only a listing sets `missing_keys`."""
 
     manifest: Manifest
     keys: SegmentKeys
@@ -105,7 +110,7 @@ class ManifestStore:
         manifest = decode_manifest(data, keys.manifest)
         if manifest is None:
             raise RemoteResourceNotFoundError(f"the copy of {keys.manifest} failed")
-        return data, StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
+        return data, self._stored(manifest, keys, data)
 
     async def find(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest | None:
         """Return the manifest of a segment that was copied before; none when it was not.
@@ -123,7 +128,7 @@ class ManifestStore:
             raise ConcurrentUpdateError(
                 f"a copy of segment {metadata.segment_id} failed; delete the segment and copy with a new segment id"
             )
-        return StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
+        return self._stored(manifest, keys, data)
 
     async def create(self, manifest: Manifest) -> StoredManifest:
         """Write a manifest unless one exists, and return the stored one.
@@ -140,7 +145,7 @@ class ManifestStore:
             raise ConcurrentUpdateError(
                 f"segment {manifest.metadata.segment_id} is being deleted; copy with a new segment id"
             )
-        return StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
+        return self._stored(manifest, keys, data)
 
     async def replace(
         self, metadata: RemoteLogSegmentMetadata, data: bytes, *, found: bytes
@@ -177,7 +182,8 @@ class ManifestStore:
             RemoteResourceNotFoundError: the object does not exist.
             CorruptSegmentError: it is corrupt.
         """
-        return decode_manifest(await self._objects.get(keys.manifest), keys.manifest) is None
+        data = await self._objects.get(keys.manifest)
+        return decode_manifest(data, keys.manifest) is None and restored_as(data) is None
 
     def forget(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Evict a segment from the cache."""
@@ -229,9 +235,17 @@ class ManifestStore:
         for key in [key async for key, _ in self._listed(start)]:
             with suppress(RemoteResourceNotFoundError):  # the marker of a failed copy
                 stored = await self._cache.get(key, partial(self.read, keys_of_manifest(key)))
-                if self._keys.of(stored.manifest.metadata) == stored.keys:
+                if self._is_in_place(stored):
                     return stored.manifest
         return None
+
+    def _stored(self, manifest: Manifest, keys: SegmentKeys, data: bytes) -> StoredManifest:
+        if manifest.origin is not None:
+            keys = replace(self._keys.of(manifest.data_metadata), manifest=keys.manifest)
+        return StoredManifest(manifest=manifest, keys=keys, size_bytes=len(data))
+
+    def _is_in_place(self, stored: StoredManifest) -> bool:
+        return self._keys.of(stored.manifest.metadata).manifest == stored.keys.manifest
 
     async def _listed(self, prefix: str) -> AsyncIterator[_Listed]:
         """A segment's data objects sort right before its manifest."""
@@ -254,7 +268,7 @@ class ManifestStore:
         except CorruptSegmentError as error:
             return error
         # An installation whose prefix extends ours has keys of our form.
-        if self._keys.of(stored.manifest.metadata) != stored.keys:
+        if not self._is_in_place(stored):
             return None
         missing = [
             each

@@ -96,6 +96,8 @@ class ChunkTables:
         part = opened.manifest.parts[BundlePart.REMOTE_LOG_INDEX]
         stored = await self._parts.get(metadata, opened.manifest, part)
         data = opened_part(opened.transform, BundlePart.REMOTE_LOG_INDEX, part, stored)
+        if opened.manifest.origin is not None:
+            metadata = opened.manifest.data_metadata
         table = parse_table(metadata, data)
         return ReadableSegment(metadata=metadata, table=table, transform=opened.transform)
 

@@ -58,6 +58,8 @@ class IndexParts:
         """
         if manifest.bundle is not None:
             return manifest.bundle[part.position : part.position + part.size_bytes]
+        if manifest.origin is not None:
+            metadata = manifest.data_metadata
         return await self.read(metadata, part.position, part.size_bytes)
 
     async def read(

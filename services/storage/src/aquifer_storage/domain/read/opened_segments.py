@@ -55,6 +55,6 @@ class OpenedSegments:
         Raises:
             PreconditionError: the key that wrapped the segment's data key is missing.
         """
-        segment_id = manifest.metadata.segment_id.id
+        segment_id = manifest.data_metadata.segment_id.id
         transform = await self._transforms.open(segment_id, manifest.encryption)
         return OpenedSegment(manifest=manifest, transform=transform)

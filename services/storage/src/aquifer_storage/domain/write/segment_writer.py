@@ -31,6 +31,7 @@ from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
+from aquifer_storage.domain.trash.intake import TrashIntake
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
 from aquifer_storage.domain.write.log_pipeline import CopiedLog, LogPipeline
 from aquifer_storage.domain.write.log_upload import ConcurrentCopyError, LogUpload
@@ -67,7 +68,9 @@ class SegmentWriter:
         claims: UploadClaims | None,
         speed: StoreSpeed,
         owner: ClusterOwner | None = None,
+        trash: TrashIntake | None = None,
     ) -> None:
+        self._trash = trash
         self._owner = owner
         self._speed = speed
         self._claims = claims
@@ -121,12 +124,15 @@ class SegmentWriter:
             return await self._rewrapper.rewrap(metadata)
 
     async def delete(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Delete a segment; see `SegmentDeleter.delete`."""
+        """Move a segment to the trash, or else erase it; see `SegmentDeleter.delete`."""
         keys = self._keys.of(metadata)
         async with self._locks.hold(metadata.segment_id):
             self._manifests.forget(metadata)
-            found = await self._deleter.delete(keys)
-        logger.info("segment_deleted", segment_id=str(metadata.segment_id), found=found)
+            is_kept = self._trash is not None and await self._trash.keep(metadata)
+            found = is_kept or await self._deleter.delete(keys)
+        logger.info(
+            "segment_deleted", segment_id=str(metadata.segment_id), found=found, in_trash=is_kept
+        )
         return found
 
     async def close(self) -> None:

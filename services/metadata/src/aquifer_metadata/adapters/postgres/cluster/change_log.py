@@ -107,7 +107,13 @@ async def initialize_cluster(database: Database) -> None:
     async def work(connection: AsyncConnection) -> None:
         await connection.execute(
             insert(cluster)
-            .values(id=_ROW, cluster_id=str(KafkaUuid.random()), version=1, admission="new")
+            .values(
+                id=_ROW,
+                cluster_id=str(KafkaUuid.random()),
+                version=1,
+                admission="new",
+                trash_by_default=True,
+            )
             .on_conflict_do_nothing()
         )
         await connection.execute(

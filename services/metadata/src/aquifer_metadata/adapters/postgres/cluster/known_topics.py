@@ -7,7 +7,13 @@ from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import NewTopic, PartitionInfo
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import DISKLESS_MODE, is_coordinated
+from aquifer_core.config.topic import (
+    DISKLESS_MODE,
+    REMOTE_STORAGE_ENABLE,
+    implied_configs,
+    is_coordinated,
+    is_true,
+)
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -15,7 +21,7 @@ from aquifer_core.errors import (
     PreconditionError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.state import RemotePartitionDeleteState
+from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -42,6 +48,11 @@ SELECT :topic_id = ANY (excluded_topic_ids) AND NOT EXISTS (SELECT FROM remote_l
 FROM cluster_recovery
 """)
 
+_HAS_SEGMENTS = text(f"""
+SELECT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = :topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+  AND NOT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id)
+""")
+
 _TAKE_BACK = text(f"""
 WITH back AS (
   UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL,
@@ -51,6 +62,28 @@ WITH back AS (
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, event_timestamp_ms, reason, trace_id)
 SELECT topic_id, partition, version, :now_ms, :now_ms, 'topic created again', :trace_id FROM back
 """)
+
+
+async def with_tiering(connection: AsyncConnection, new: NewTopic) -> NewTopic:
+    """Enables tiering for a topic whose id has remote segments, which it could not serve otherwise.
+
+    Raises:
+        InvalidConfigurationError: The request disables it.
+    """
+    is_tiered = is_true({**new.configs, **implied_configs(new.configs)}, REMOTE_STORAGE_ENABLE)
+    if new.topic_id is None or is_tiered:
+        return new
+    if not await connection.scalar(_HAS_SEGMENTS, {"topic_id": to_uuid(new.topic_id)}):
+        return new
+    if (value := new.configs.get(REMOTE_STORAGE_ENABLE)) is not None:
+        remedy = f"the records of topic id {new.topic_id} are in remote segments; set it to true"
+        raise refusal(REMOTE_STORAGE_ENABLE, value, remedy)
+    return replace(new, configs={**new.configs, REMOTE_STORAGE_ENABLE: "true"})
+
+
+async def has_logs(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
+    """Whether the journal has logs of a topic."""
+    return (await connection.execute(_LOGS, {"topic_id": topic_id})).first() is not None
 
 
 async def attached(

@@ -76,7 +76,7 @@ class PartitionFactory:
                 NUM_PARTITIONS: self._defaults.num_partitions,
                 DEFAULT_REPLICATION_FACTOR: self._defaults.replication_factor,
             }
-            brokers = await self._all_brokers(connection)
+            brokers = await self.brokers(connection)
             self._counts = default_counts(
                 brokers, await load_broker_defaults(connection), overrides
             )
@@ -93,7 +93,7 @@ class PartitionFactory:
 
     async def with_default_mode(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
         """See `stateless.with_default_mode`."""
-        brokers = await self._all_brokers(connection)
+        brokers = await self.brokers(connection)
         return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
 
     async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[PartitionInfo, ...]:
@@ -157,7 +157,7 @@ class PartitionFactory:
             placement.check_assignments(
                 assignments,
                 first_partition=first,
-                known=frozenset(each.broker_id for each in await self._all_brokers(connection)),
+                known=frozenset(each.broker_id for each in await self.brokers(connection)),
                 most=None if has_homes else self._defaults.max_replication_factor,
             )
         elif has_homes:
@@ -177,7 +177,7 @@ class PartitionFactory:
             counts = select(leader, func.count()).where(IS_COORDINATED).group_by(leader)
             self._homes = Counter({row[0]: row[1] for row in await connection.execute(counts)})
         made = homes.created(
-            numbers, await self._all_brokers(connection), present=topic.partitions, load=self._homes
+            numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
         )
         self._homes.update(each.leader for each in made)
         return made
@@ -185,7 +185,7 @@ class PartitionFactory:
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
     ) -> tuple[PartitionInfo, ...]:
-        brokers = await self._all_brokers(connection)
+        brokers = await self.brokers(connection)
         for each in set(replicas.values()):
             placement.check_can_replicate(each, brokers, self._defaults.max_replication_factor)
         if self._present is not None:
@@ -205,7 +205,7 @@ class PartitionFactory:
         factor: int,
     ) -> dict[int, tuple[int, ...]]:
         placement.check_replica_count(factor, self._defaults.max_replication_factor)
-        brokers = await self._all_brokers(connection)
+        brokers = await self.brokers(connection)
         if self._present is None:
             self._present = (
                 await connection.scalar(select(func.count()).select_from(topic_partition)) or 0
@@ -222,7 +222,8 @@ class PartitionFactory:
             drained=self._drained,
         )
 
-    async def _all_brokers(self, connection: AsyncConnection) -> tuple[BrokerInfo, ...]:
+    async def brokers(self, connection: AsyncConnection) -> tuple[BrokerInfo, ...]:
+        """All registered brokers, read once."""
         if self._brokers is None:
             self._brokers = await load_brokers(connection)
         return self._brokers

@@ -8,9 +8,16 @@ import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
+from aquifer_core.cluster_metadata.topology import (
+    NewPartitions,
+    NewTopic,
+    PartitionInfo,
+    TopicInfo,
+    TopicResult,
+)
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import (
@@ -28,7 +35,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
-from aquifer_metadata.adapters.postgres.cluster import known_topics
+from aquifer_metadata.adapters.postgres.cluster import deleted_topics, known_topics
 from aquifer_metadata.adapters.postgres.cluster.bounds import begin_bounds
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
@@ -57,6 +64,7 @@ from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
+    cluster,
     group_offset,
     partition_bounds,
     remote_log_partition,
@@ -70,6 +78,7 @@ from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
 from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
+from aquifer_metadata.domain.trash import TrashPolicy
 
 _TOPICS_PER_INSERT = 1_000
 
@@ -107,7 +116,9 @@ class SqlTopicStore:
         *,
         clock: Clock,
         trace_id: Callable[[], str],
+        trash: TrashPolicy | None = None,
     ) -> None:
+        self._trash = trash or TrashPolicy()
         self._database = database
         self._signal = signal
         self._defaults = defaults
@@ -161,7 +172,7 @@ class SqlTopicStore:
             found = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
             name_of = {row.topic_id: row.name for row in found}
             id_of = {name: topic_id for topic_id, name in name_of.items()}
-            keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE)
+            keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE, TRASH_ENABLE)
             configs = await load_some_configs(connection, keys, named)
             gone: dict[uuid.UUID, str] = {}
 
@@ -179,7 +190,9 @@ class SqlTopicStore:
             results = [deleted(id_of.get(name), name, None) for name in names]
             results += [deleted(to_uuid(each), "", each) for each in topic_ids]
             tiered = {each for each in gone if REMOTE_STORAGE_ENABLE in configs[each]}
+            final = await self._keep(connection, gone, configs)
             await self._remove(changes, gone, tiered)
+            await deleted_topics.make_due(connection, final)
             return TopicResults(results=tuple(results), version=await changes.finish())
 
         return await self._write(work)
@@ -232,7 +245,12 @@ class SqlTopicStore:
             check_topic_name(new.name)
             if new.topic_id is None and collision_name(new.name) not in creation.taken:
                 new = await creation.factory.with_default_mode(connection, new)
-            new = replace(new, configs=configs_to_store(new.configs))
+            kept = await deleted_topics.find_kept(connection, new)
+            if kept is None:
+                new = await known_topics.with_tiering(connection, new)
+                new = replace(new, configs=configs_to_store(new.configs))
+            else:
+                new = kept.completing(new, await creation.factory.brokers(connection))
             creation.defaults.check(new.configs)
             check_protected_configs({}, new.configs)
             await check_may_compact(connection, new.configs, {})
@@ -241,7 +259,9 @@ class SqlTopicStore:
             _refuse_existing(creation.taken, new.name)
             check_new_name(new)
             partitions = await creation.factory.of_new(connection, new)
-            if new.topic_id is not None:
+            if kept is not None:
+                partitions = await _of_kept(creation, kept, given, new, partitions)
+            elif new.topic_id is not None:
                 partitions = await known_topics.attached(connection, new, partitions)
             elif is_coordinated(new.configs):
                 await require_coordinator(connection)
@@ -254,22 +274,45 @@ class SqlTopicStore:
             else new.topic_id or KafkaUuid.random(),
             name=new.name,
             partitions=partitions,
-            configs=await _initial_configs(connection, new),
+            configs=dict(new.configs) if kept else await _initial_configs(connection, new),
         )
         if not creation.validate_only:
             creation.taken[collision_name(made.name)] = made.name, made.topic_id
             creation.unwritten.append(made)
-            await self._take_deletion_back(creation.changes, new)
+            await self._take_deletion_back(creation, new, kept)
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
-    async def _take_deletion_back(self, changes: ClusterTransaction, new: NewTopic) -> None:
-        if new.topic_id is not None:
+    async def _take_deletion_back(
+        self, creation: _Creation, new: NewTopic, kept: deleted_topics.KeptTopic | None
+    ) -> None:
+        if new.topic_id is None:
+            return
+        connection, topic_id = creation.changes.connection, to_uuid(new.topic_id)
+        # A topic that had left tiering has given up its segments.
+        if kept is None or kept.is_tiered:
             await known_topics.take_deletion_back(
-                changes.connection,
-                new.topic_id,
-                now_ms=self._clock.now_ms(),
-                trace_id=self._trace_id(),
+                connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
             )
+        if kept is not None:
+            had_logs = await known_topics.has_logs(connection, topic_id)
+            await creation.flush()
+            await deleted_topics.take_back(connection, topic_id, had_logs=had_logs)
+
+    async def _keep(
+        self,
+        connection: AsyncConnection,
+        names: Mapping[uuid.UUID, str],
+        configs: Mapping[uuid.UUID, Mapping[str, str]],
+    ) -> set[uuid.UUID]:
+        """Puts topics that are about to be deleted in the trash. Returns those that opt out of it."""
+        by_default = await connection.scalar(select(cluster.c.trash_by_default))
+        if not (grace_ms := self._trash.cluster_grace_ms(by_default=bool(by_default))):
+            return set()
+        final = {each for each in names if self._trash.has_opted_out(names[each], configs[each])}
+        await deleted_topics.keep(
+            connection, names.keys() - final, now_ms=self._clock.now_ms(), grace_ms=grace_ms
+        )
+        return final
 
     async def _remove(
         self, changes: ClusterTransaction, names: Mapping[uuid.UUID, str], tiered: set[uuid.UUID]
@@ -300,6 +343,21 @@ class SqlTopicStore:
             delete(share_state).where(has_id_of(share_state.c.topic_id, names))
         )
         changes.deleted_topic_ids.update(names)
+
+
+async def _of_kept(
+    creation: _Creation,
+    kept: deleted_topics.KeptTopic,
+    given: NewTopic,
+    new: NewTopic,
+    partitions: Sequence[PartitionInfo],
+) -> tuple[PartitionInfo, ...]:
+    """The partitions of a topic that returns from the trash. `given` is the request, and `new` what it became."""
+    connection = creation.changes.connection
+    kept.check_request(given, new)
+    if kept.is_tiered:
+        partitions = await known_topics.attached(connection, new, partitions)
+    return kept.placed(partitions, await creation.factory.brokers(connection))
 
 
 async def _configure_recovered(creation: _Creation, found: TopicInfo, new: NewTopic) -> TopicResult:

@@ -75,8 +75,8 @@ async def release_unknown_topic(connection: AsyncConnection, topic_id: uuid.UUID
     key = {"topic_id": topic_id}
     if await connection.scalar(_IS_UNDOABLE, key):
         raise InvalidRequestError(
-            "the deletion of this topic can still be undone; its files go when a manager starts"
-            " the deletion, after AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S"
+            "the deletion of this topic can still be undone; its files go when it leaves the trash,"
+            " after AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S or `aquifer trash empty TOPIC`"
         )
     return int(await connection.scalar(_RELEASE_TOPIC, key))
 

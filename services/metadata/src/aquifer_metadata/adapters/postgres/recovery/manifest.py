@@ -107,6 +107,18 @@ class _ShareState(BaseModel):
     ranges: list[tuple[int, int, int, bool]]
 
 
+class _DeletedTopic(BaseModel):
+    topic_id: uuid.UUID
+    name: str
+    configs: dict[str, str]
+    partitions: list[dict[str, Any]]
+    group_offsets: list[dict[str, Any]]
+    share_states: list[dict[str, Any]]
+    deleted_ms: int
+    kept_until_ms: int
+    restored_from: uuid.UUID | None = None
+
+
 class _TaskPause(BaseModel):
     topic: str
     topic_id: uuid.UUID
@@ -156,6 +168,7 @@ class ClusterManifest(_Header):
     group_states: list[_GroupState] = []
     share_states: list[_ShareState] = []
     task_pauses: list[_TaskPause] = []
+    deleted_topics: list[_DeletedTopic] = []
     acls: list[_Acl] = []
     client_quotas: list[_ClientQuota] = []
     defaults: dict[str, str] = {}
@@ -170,6 +183,7 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
     "group_states": tables.group_state,
     "share_states": tables.share_state,
     "task_pauses": tables.task_pause,
+    "deleted_topics": tables.deleted_topic,
     "acls": tables.acl,
     "client_quotas": tables.client_quota,
 }
@@ -184,6 +198,7 @@ SELECT cluster_id, version, next_producer_id,
   (SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{{}}') FROM jsonb_array_elements(defaults) each) AS defaults,
   ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
         UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
+        UNION SELECT topic_id FROM deleted_topic
         UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
         EXCEPT SELECT topic_id FROM topic ORDER BY 1) AS excluded_topic_ids
 FROM cluster, producer_id_block

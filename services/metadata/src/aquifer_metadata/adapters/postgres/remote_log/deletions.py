@@ -26,13 +26,16 @@ FIRST_PAGE: dict[str, Any] = {
 }
 
 # The condition is that of the index. Deletions recorded by an earlier version have neither time nor broker.
+# The segments of a topic that exists go to the store's trash. Only the age of its mark protects a topic that an earlier release deleted.
 UNFINISHED = text(f"""
 SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
   coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id
-FROM remote_log_partition
+FROM remote_log_partition p
 WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
   AND (topic_id, partition) > (:after_topic_id, :after_partition)
-  AND (delete_state = {_STARTED} OR coalesce(delete_event_timestamp_ms, 0) <= :marked_until_ms)
+  AND (delete_state = {_STARTED} OR EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
+    OR coalesce(delete_event_timestamp_ms, 0) <= :marked_until_ms
+      AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id))
 ORDER BY topic_id, partition LIMIT :page_size
 """)
 
@@ -72,7 +75,7 @@ class RemoteLogDeletions:
     async def unfinished(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
         """See `RemoteLogMetadataManager.list_partition_deletions`; reads one page at a time.
 
-        Recently marked partitions are omitted while their deletion can still be undone.
+        The partitions of a deleted topic are omitted while it can be restored.
         """
         after = dict(FIRST_PAGE)
         if self._undelete_grace_ms:

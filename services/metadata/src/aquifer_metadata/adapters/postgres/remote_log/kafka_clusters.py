@@ -39,7 +39,7 @@ WHERE excluded.leader_epoch >= k.leader_epoch
 """)
 # In a fixed order, so that concurrent claims do not deadlock.
 _CLAIM: Final = text("""
-INSERT INTO kafka_topic SELECT id, :cluster_id FROM unnest(CAST(:topic_ids AS uuid[])) id ORDER BY id ON CONFLICT DO NOTHING
+INSERT INTO kafka_topic (topic_id, cluster_id) SELECT id, :cluster_id FROM unnest(CAST(:topic_ids AS uuid[])) id ORDER BY id ON CONFLICT DO NOTHING
 """)
 _OTHER_OWNERS: Final = text("""
 SELECT topic_id, cluster_id FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND cluster_id <> :cluster_id
@@ -51,10 +51,11 @@ SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now(
 FROM kafka_broker b WHERE (cluster_id, broker_id) > (:cluster_id, :broker_id) ORDER BY cluster_id, broker_id LIMIT 16
 """)
 _TOPICS: Final = text("""
-SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id
+SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id, restored_from IS NOT NULL AS is_restored
 FROM remote_log_partition p LEFT JOIN kafka_topic USING (topic_id)
 WHERE topic_id > :after AND :name IN (topic, '') AND delete_state IS NULL
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
+  AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id)
   AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
 ORDER BY topic_id LIMIT 1000
 """)
@@ -136,7 +137,7 @@ class SqlKafkaClusters:
                     row.topic,
                     row.cluster_id,
                     *(await self._counts(row.topic_id) if with_counts else ()),
-                )
+                )._replace(is_restored=row.is_restored)
                 for row in rows
             ]
             after = rows[-1].topic_id

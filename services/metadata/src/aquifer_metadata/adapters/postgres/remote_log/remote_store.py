@@ -35,6 +35,10 @@ WHERE (r.store_id, r.location) IN ((:expected_id, :expected_location), (excluded
 RETURNING id
 """)
 
+_PREDATE_TRASH: Final = text(
+    "UPDATE cluster SET trash_by_default = false WHERE NOT EXISTS (SELECT FROM remote_store)"
+)
+
 # `xmin` changes with every write of the row, so a store that is adopted at an earlier location gets a new id.
 _ID_SEED: Final = text("""
 SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM cluster c LEFT JOIN remote_store r ON true
@@ -139,7 +143,9 @@ class SqlRemoteStore:
         row = await self._read_cluster(_WAL_SAMPLE)
         return row["cluster_id"], row["names"]
 
-    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
+    async def bind(
+        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
+    ) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
         if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
@@ -151,7 +157,13 @@ class SqlRemoteStore:
             "expected_id": (expected or binding).store_id,
             "expected_location": (expected or binding).location,
         }
-        if await self._database.write(lambda connection: connection.scalar(_BIND, values)) is None:
+
+        async def work(connection: AsyncConnection) -> object:
+            if predates_trash:
+                await connection.execute(_PREDATE_TRASH)
+            return await connection.scalar(_BIND, values)
+
+        if await self._database.write(work) is None:
             raise ConcurrentUpdateError("the store binding was changed concurrently; try again")
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:

@@ -1,0 +1,234 @@
+"""`aquifer trash`: list, restore and erase deleted topics and segments."""
+
+from dataclasses import asdict
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.cluster_metadata._trash import TrashReason
+from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.text.amounts import as_bytes
+from aquifer_core.text.escaping import shell_arguments
+from rich.console import RenderableType
+
+from aquifer_admin.output import documents
+from aquifer_admin.output.values import as_count, as_time, counted
+from aquifer_admin.recovery.from_trash import choose_topic, restore_segments, restore_topic
+from aquifer_admin.recovery.returned_topic import audit_returned_topic
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import TopicIdOption, command
+from aquifer_admin.terminal.findings import with_audit
+from aquifer_admin.terminal.kafka_options import TopicArgument
+from aquifer_admin.terminal.prompts import YesOption, confirm, confirm_loss
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    as_bars,
+    details,
+    progress_by_count,
+    stacked,
+    table,
+    with_notices,
+)
+from aquifer_admin.trash.contents import DeletedTopic, Trash, grace_text, read_trash
+from aquifer_admin.trash.emptying import erase, to_erase
+from aquifer_admin.trash.losses import loss_by_deletion
+
+app = typer.Typer(help="List, restore and erase deleted topics and segments.", no_args_is_help=True)
+
+_NAMED: Final = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
+_COUNT: Final = Column(key="segments", header="SEGMENTS", show=as_count, justify="right")
+_UNTIL: Final = Column(key="kept_until_ms", header="KEPT UNTIL", show=as_time)
+_PARTITION: Final = Column(key="partition", header="PARTITION", justify="right")
+_RANGE: Final = (
+    Column(key="start_offset", header="START", justify="right"),
+    Column(key="end_offset", header="END", justify="right"),
+)
+_SHAPE: Final = (
+    *_NAMED,
+    Column(key="partitions", header="PARTITIONS", justify="right"),
+    Column(key="groups", header="GROUPS", justify="right"),
+)
+_TOPICS: Final = (
+    *_SHAPE,
+    _COUNT,
+    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    Column(key="deleted_ms", header="DELETED", show=as_time),
+    _UNTIL,
+)
+_SEGMENTS: Final = (
+    Column(key="reason", header="REASON"),
+    _COUNT,
+    Column(key="offsets", header="OFFSETS", show=as_count, justify="right"),
+    Column(key="stored_bytes", header="SIZE", show=as_bytes, justify="right"),
+    Column(key="last_deleted_ms", header="LAST DELETED", show=as_time),
+    _UNTIL,
+)
+_OWN: Final = Column(key="is_own", header="THIS CLUSTER")
+_RESTORED: Final = (_PARTITION, _COUNT, *_RANGE, Column(key="gaps", header="GAPS", wraps=True))
+_MOST_FAILURES: Final = 20
+
+AnyTopic = Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all topics.")]
+
+
+@command(app, "list")
+async def list_trash(session: Session, topic: AnyTopic = None) -> Report:
+    """Show what was deleted, when and why, and until when it can be restored. With TOPIC, show each partition's offsets."""
+    await session.metadata.snapshot()  # refuses a read replica
+    trash = await read_trash(session, topic or "")
+    segments = trash.segments if topic else trash.segments_by_topic
+    return Report(
+        document={
+            "grace_ms": trash.state.grace_ms,
+            "topics": list(map(asdict, trash.topics)),
+            "segments": list(map(asdict, segments)),
+        },
+        body=stacked(_tables(trash, by_partition=bool(topic)), grace_text(trash.state)),
+    )
+
+
+@command(app, "restore")
+async def restore(
+    session: Session,
+    topic: TopicArgument,
+    *,
+    topic_id: TopicIdOption = None,
+    new_name: Annotated[
+        str | None,
+        typer.Option(
+            "--as",
+            metavar="NAME",
+            help="Give TOPIC's deleted segments to a new topic of this name.",
+        ),
+    ] = None,
+    reasons: Annotated[
+        list[TrashReason] | None,
+        typer.Option(
+            "--reason",
+            metavar="REASON",
+            help="With --as, only segments deleted for this reason; repeatable.",
+        ),
+    ] = None,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Delete a newer topic that has taken the name.")
+    ] = False,
+    yes: YesOption = False,
+) -> Report:
+    """Bring a deleted topic back with its settings and group offsets, or with --as the segments that a topic has lost.
+
+    Records keep their offsets, and none is copied.
+    """
+    if replace if new_name is not None else reasons:
+        raise typer.BadParameter("--reason needs --as, and --replace cannot be used with it")
+    snapshot = await session.metadata.snapshot()
+    trash = await read_trash(session, topic)
+    if new_name is not None:
+        return await _restore_segments(
+            session, trash, topic, topic_id, new_name=new_name, reasons=reasons or []
+        )
+    deleted = choose_topic(trash, topic, topic_id)
+    if deleted.restored_from:
+        # An interrupted restore of another topic's segments.
+        whole = await read_trash(session)
+        source = (each.topic for each in whole.segments if each.topic_id == deleted.restored_from)
+        return await _restore_segments(
+            session, whole, next(source, topic), deleted.restored_from, new_name=topic, reasons=[]
+        )
+    for newer in (each for each in snapshot.topics if replace and each.name == topic):
+        confirm_loss((await loss_by_deletion(session, snapshot, newer)).text, yes=yes)
+    return await _restore_topic(session, deleted, replace=replace)
+
+
+@command(app, "empty")
+async def empty(
+    session: Session,
+    topic: AnyTopic = None,
+    topic_id: TopicIdOption = None,
+    yes: YesOption = False,
+) -> Report:
+    """Erase deleted topics and segments now. That cannot be undone."""
+    await session.metadata.snapshot()  # refuses a read replica
+    chosen = to_erase(await read_trash(session, topic or ""), topic_id)
+    if (chosen.topics or chosen.segments) and not yes:
+        offsets = sum(each.offsets for each in chosen.segments)
+        confirm(
+            f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'record')} in deleted segments, for good?",
+            _tables(chosen, by_partition=False),
+        )
+    segments, stored_bytes = await erase(session, chosen, topic or "", topic_id)
+    texts = [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
+    if chosen.topics:
+        texts.append(
+            f"Managers and brokers now erase the records of {counted(len(chosen.topics), 'deleted topic')}."
+        )
+    return Report(
+        document={
+            "topics": [{"topic": each.topic, "topic_id": each.topic_id} for each in chosen.topics],
+            "segments": segments,
+            "stored_bytes": stored_bytes,
+        },
+        body=stacked(*texts),
+    )
+
+
+def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
+    segments = trash.segments if by_partition else trash.segments_by_topic
+    columns = [*_NAMED, *((_PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
+    if not all(each.is_own for each in segments):
+        columns.append(_OWN)
+    return stacked(
+        table("Deleted topics", _TOPICS, list(map(asdict, trash.topics))),
+        table("Deleted segments", columns, list(map(asdict, segments))),
+    )
+
+
+async def _restore_topic(session: Session, deleted: DeletedTopic, *, replace: bool) -> Report:
+    made = await restore_topic(session, deleted, replace=replace)
+    row = asdict(deleted) | {"configs": documents.topic(made)["configs"]}
+    shown = {each.key: row[each.key] for each in _SHAPE} | {"configs": row["configs"]}
+    report = Report(
+        document=shown,
+        body=details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown),
+    )
+    return with_audit(report, await audit_returned_topic(session, deleted.topic))
+
+
+async def _restore_segments(
+    session: Session,
+    trash: Trash,
+    topic: str,
+    topic_id: str | None,
+    *,
+    new_name: str,
+    reasons: list[TrashReason],
+) -> Report:
+    with progress_by_count() as bars:
+        done = await restore_segments(
+            session,
+            trash,
+            topic,
+            topic_id,
+            new_name=new_name,
+            reasons=reasons,
+            progress=as_bars(bars),
+        )
+    rows = [asdict(each) | {"gaps": list(map(offsets_text, each.gaps))} for each in done.partitions]
+    errors = [f"not restored: {each}" for each in done.failures[:_MOST_FAILURES]]
+    report = Report(
+        document={
+            "topic": new_name,
+            "topic_id": done.topic_id,
+            "kafka_cluster_id": done.kafka_cluster_id or None,
+            "partitions": rows,
+            "failures": list(done.failures),
+        },
+        body=table(f"Restored as {new_name}", _RESTORED, rows),
+        exit_code=int(bool(errors) or not rows),
+        errors=errors or ([] if rows else ["nothing was restored; see `aquifer trash list`"]),
+    )
+    if not rows:
+        return report
+    if done.kafka_cluster_id:
+        notice = f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}; Kafka itself does not know it."
+        return with_notices(report, [notice])
+    notice = f"{new_name} keeps its records until you run `aquifer topics delete {shell_arguments(new_name)}`."
+    return with_audit(with_notices(report, [notice]), await audit_returned_topic(session, new_name))

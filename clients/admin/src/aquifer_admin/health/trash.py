@@ -1,0 +1,33 @@
+"""What `aquifer status` says about the trash."""
+
+from dataclasses import dataclass
+
+from aquifer_core.errors import AquiferError
+
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.trash.contents import grace_text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashSummary:
+    """The grace period and the number of deleted topics. `notice` is set if an operator should know of either."""
+
+    grace_ms: int
+    deleted_topics: int
+    notice: str | None
+
+
+async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
+    """Returns None if the service cannot say; other checks report why. The store's trash is too large to list each time."""
+    try:
+        state = await metadata.describe_trash()
+        count = sum(len(page.topics) for page in await metadata.list_deleted_topics())
+    except AquiferError:
+        return None
+    notice = None
+    if count:
+        notice = f"The trash has {counted(count, 'deleted topic')}; see `aquifer trash list`."
+    elif not (state.grace_ms or state.is_chosen):
+        notice = grace_text(state)
+    return TrashSummary(grace_ms=state.grace_ms, deleted_topics=count, notice=notice)

@@ -1,0 +1,229 @@
+"""Brings topics and segments back from the trash."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer.common.v1.segment_pb2 import StoredSegment
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer_core.cluster_metadata.gaps import Gap, merged, without
+from aquifer_core.errors import (
+    AlreadyExistsError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.text.escaping import shell_arguments, shell_word
+from aquifer_rpc.convert.health import gap_to_pb
+
+from aquifer_admin.output.progress import Progress, unobserved
+from aquifer_admin.output.values import as_time
+from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegments
+from aquifer_admin.recovery.rebuilding import plan_segments, write_segments
+from aquifer_admin.services.connection import Session
+from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
+
+_REPLACE_ATTEMPTS: Final = 5
+_GAPS_A_CALL: Final = 10_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoredPartition:
+    """What a partition has got from the trash. `gaps` are the offsets in between that the trash lacked."""
+
+    partition: int
+    segments: int
+    start_offset: int
+    end_offset: int
+    gaps: Sequence[range]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restored:
+    """The outcome of restoring segments.
+
+    Attributes:
+        kafka_cluster_id: Set if read replicas of this Apache Kafka cluster serve the topic.
+        failures: A clause for each segment that was not restored.
+    """
+
+    topic_id: str
+    kafka_cluster_id: str
+    partitions: Sequence[RestoredPartition]
+    failures: Sequence[str]
+
+
+def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
+    """Returns the deleted topic that a restore without a new name means.
+
+    Raises:
+        RemoteResourceNotFoundError: The trash has none.
+        InvalidRequestError: It has several.
+    """
+    found = [each for each in trash.topics if topic_id in (None, each.topic_id)]
+    if found[1:]:
+        choices = (f"{each.topic_id} (deleted at {as_time(each.deleted_ms)})" for each in found)
+        raise InvalidRequestError(
+            f"the trash has several topics called {name!r}: {', '.join(choices)}; choose one with --topic-id"
+        )
+    if found:
+        return found[0]
+    if not any(topic_id in (None, each.topic_id) for each in trash.segments):
+        raise _nothing(name, topic_id)
+    options = f"--as {shell_word(name[:240] + '-restored')}"
+    raise RemoteResourceNotFoundError(
+        f"the trash has only segments of {name!r}, and neither a log's start nor a topic of Apache Kafka can be moved back;"
+        f" give them a topic of their own with `aquifer trash restore {shell_arguments(name, options=options)}`"
+    )
+
+
+async def restore_topic(
+    session: Session, deleted: DeletedTopic, *, replace: bool = False
+) -> cluster_pb2.Topic:
+    """Creates a deleted topic again. With `replace`, a topic that has taken its name is deleted first, even if a producer keeps creating it.
+
+    Raises:
+        AlreadyExistsError: Another topic has the name.
+        InvalidRequestError: The cluster refuses the topic.
+    """
+    new = cluster_pb2.NewTopic(
+        name=deleted.topic, topic_id=deleted.topic_id, num_partitions=-1, replication_factor=-1
+    )
+    for _ in range(_REPLACE_ATTEMPTS):
+        [result] = (await session.metadata.create_topics(topics=[new])).results
+        if not result.error_reason:
+            return result.topic
+        if result.error_reason != ErrorReason.TOPIC_ALREADY_EXISTS.value:
+            raise InvalidRequestError(result.error_message, reason=ErrorReason(result.error_reason))
+        if not replace or result.topic_id == deleted.topic_id:
+            break
+        await session.metadata.delete_topics(topic_ids=[result.topic_id])
+    raise AlreadyExistsError(
+        f"another topic is called {deleted.topic!r} now, perhaps because a producer has created it;"
+        " add --replace, which moves that one to the trash"
+    )
+
+
+async def restore_segments(
+    session: Session,
+    trash: Trash,
+    name: str,
+    topic_id: str | None,
+    *,
+    new_name: str,
+    reasons: Collection[str] = (),
+    progress: Progress = unobserved,
+) -> Restored:
+    """Gives the segments that a topic has in the trash to a new topic. If it is interrupted, the same call completes it.
+
+    Args:
+        trash: The trash under `name`.
+        reasons: Only segments that were deleted for one of these.
+
+    Raises:
+        RemoteResourceNotFoundError: The trash has no such segments.
+        InvalidRequestError: Several topics of the name have some.
+    """
+    rows = [
+        each
+        for each in trash.segments
+        if topic_id in (None, each.topic_id) and (not reasons or each.reason in reasons)
+    ]
+    ids = sorted({each.topic_id for each in rows if each.is_own or topic_id})
+    if ids[1:] or (rows and not ids):
+        named = ", ".join(sorted({each.topic_id for each in rows}))
+        whose = "several topics" if ids else "another cluster's or an earlier database's topic"
+        raise InvalidRequestError(
+            f"the trash has segments of {whose} called {name!r}; choose among {named} with --topic-id"
+        )
+    rows = [each for each in rows if each.topic_id in ids]
+    metadata = session.metadata
+    try:
+        target = await metadata.reserve_restored_topic(
+            name=new_name,
+            source_topic_id=ids[0] if ids else "",
+            partitions=max(((each.partition or 0) + 1 for each in rows), default=0),
+        )
+    except RemoteResourceNotFoundError:
+        raise (_only_whole(name) if trash.topics else _nothing(name, topic_id)) from None
+    segments: list[StoredSegment] = []
+    failures: list[str] = []
+    advance = progress("writing manifests", None)
+    async with session.storage.restore_segments.within(WHOLE_TRASH_S).open(
+        topic=name,
+        topic_id=target.source_topic_id,
+        reasons=reasons,
+        target_topic=new_name,
+        target_topic_id=target.topic_id,
+        cluster_id=trash.state.cluster_id,
+        external=bool(target.kafka_cluster_id),
+    ) as pages:
+        async for page in pages:
+            segments += page.segments
+            failures += page.failures
+            advance(len(page.segments))
+    # No broker works on the new topic, so a copy that an interrupted run has started is finished.
+    planned = await plan_segments(metadata, segments, offline=True)
+    failures += (await write_segments(metadata, planned, progress)).values()
+    for each in (each for plans in planned.values() for each in plans):
+        if each.action in (Action.SUPERSEDED, Action.HOLD):
+            await session.storage.delete_log_segment_data(metadata=each.metadata)
+    partitions = _partitions(planned)
+    if partitions and not target.kafka_cluster_id:
+        await _create(session, new_name, target.topic_id, partitions)
+    return Restored(
+        topic_id=target.topic_id,
+        kafka_cluster_id=target.kafka_cluster_id,
+        partitions=partitions,
+        failures=failures,
+    )
+
+
+async def _create(
+    session: Session, name: str, topic_id: str, partitions: Sequence[RestoredPartition]
+) -> None:
+    """Creates the topic, and lets consumers skip the offsets that the trash lacked."""
+    new = cluster_pb2.NewTopic(
+        name=name, topic_id=topic_id, num_partitions=-1, replication_factor=-1
+    )
+    [result] = (await session.metadata.create_topics(topics=[new])).results
+    if result.error_reason:
+        raise InvalidRequestError(
+            f"{result.error_message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
+        )
+    gaps = [Gap(one.partition, each.start, each.stop) for one in partitions for each in one.gaps]
+    for start in range(0, len(gaps), _GAPS_A_CALL):
+        await session.metadata.accept_gaps(
+            topic_id=topic_id, gaps=map(gap_to_pb, gaps[start : start + _GAPS_A_CALL])
+        )
+
+
+def _partitions(planned: PlannedSegments) -> list[RestoredPartition]:
+    found = []
+    for (*_, number), plans in planned.items():
+        kept = [each.offsets for each in plans if each.is_readable]
+        if held := merged(kept):
+            whole = range(held[0].start, held[-1].stop)
+            found.append(
+                RestoredPartition(
+                    partition=number,
+                    segments=len(kept),
+                    start_offset=whole.start,
+                    end_offset=whole.stop - 1,
+                    gaps=without([whole], held),
+                )
+            )
+    return found
+
+
+def _nothing(name: str, topic_id: str | None) -> RemoteResourceNotFoundError:
+    with_id = f" with id {topic_id}" if topic_id else ""
+    return RemoteResourceNotFoundError(
+        f"the trash has nothing of that kind from a topic {name!r}{with_id}; see `aquifer trash list`"
+    )
+
+
+def _only_whole(name: str) -> RemoteResourceNotFoundError:
+    return RemoteResourceNotFoundError(
+        f"a deleted topic returns whole and under its own name; run `aquifer trash restore {shell_arguments(name)}`"
+    )

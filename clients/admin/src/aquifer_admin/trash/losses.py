@@ -1,0 +1,311 @@
+"""Works out how many records a change of a topic deletes at once, so that the command can ask first.
+
+It counts offsets. Those include transaction markers and records that compaction has removed, so it may count too many.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
+from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.declared import implied_of
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
+from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.text.amounts import as_duration
+
+from aquifer_admin.cluster.lookup import in_parallel, partitions_of, read_segments
+from aquifer_admin.cluster.retention import Limit, Retention, read_topic_defaults, retention_of
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.trash.contents import read_state
+
+_DELETING_KEYS: Final = re.compile(
+    r"(remote\.log\.)?retention\..+|cleanup\.policy|remote\.storage\.enable|remote\.log\.copy\.disable|aquifer\.expiration\.paused"
+)
+_LOGS_A_CALL: Final = 20
+_MAX_LOCAL_SEGMENTS: Final = 1000
+
+
+class Span(NamedTuple):
+    """A segment: the offset after its last record, its size, and its largest timestamp."""
+
+    end_offset: int
+    size_bytes: int
+    timestamp_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogOutline:
+    """A partition's segments, local and remote, oldest first and without overlaps."""
+
+    start_offset: int
+    local_start_offset: int
+    tiered_until: int
+    spans: Sequence[Span]
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after the last record."""
+        return self.spans[-1].end_offset if self.spans else self.start_offset
+
+    def start_under(self, limit: Limit, now_ms: int) -> int:
+        """Returns the log start once retention has applied a limit."""
+        start, surplus = (
+            self.start_offset,
+            sum(each.size_bytes for each in self.spans) - limit.size_bytes,
+        )
+        for span in self.spans:
+            surplus -= span.size_bytes
+            if surplus < 0 and now_ms - span.timestamp_ms <= limit.age_ms:
+                break
+            start = max(start, span.end_offset)
+        return start
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Loss:
+    """What a change deletes from a topic.
+
+    Attributes:
+        records: Deleted at once.
+        final_records: Those of them that do not go to the trash.
+        compactable_records: Records that become subject to compaction.
+        unknown_partitions: Partitions whose leader could not be asked, and whose records are not all counted.
+    """
+
+    topic: str
+    total_records: int
+    records: int = 0
+    final_records: int = 0
+    compactable_records: int = 0
+    unknown_partitions: int = 0
+    grace_ms: int = 0
+
+    @property
+    def text(self) -> str | None:
+        """Whole sentences for the operator; None if nothing is lost."""
+        texts = []
+        if self.records:
+            share = "all" if self.records == self.total_records else f"{self.records:,} of the"
+            texts.append(
+                f"This deletes {share} {counted(self.total_records, 'record')} of {self.topic} now."
+            )
+            kept = f"`aquifer trash restore` can bring {{}} back for {as_duration(self.grace_ms)}"
+            if self.final_records == self.records:
+                texts.append("That cannot be undone.")
+            elif self.final_records:
+                count = f"{self.records - self.final_records:,} of them"
+                texts.append(
+                    f"{kept.format(count)}; the others are not tiered, and are lost for good."
+                )
+            else:
+                texts.append(f"{kept.format('them')}.")
+        if self.compactable_records:
+            texts.append(
+                f"Compaction then deletes each of the {counted(self.compactable_records, 'record')} of {self.topic}"
+                " that has no key, or whose key has a later record. That cannot be undone."
+            )
+        if self.unknown_partitions:
+            texts.append(
+                f"It may delete records of {counted(self.unknown_partitions, 'partition')} of {self.topic} that could not be counted."
+            )
+        return " ".join(texts) or None
+
+
+async def change_text(
+    session: Session, name: str, changes: Sequence[cluster_pb2.ConfigChange]
+) -> str | None:
+    """Returns what a change of configs deletes at once; None if nothing. A change that will be refused deletes nothing."""
+    snapshot = await session.metadata.snapshot()
+    topic = next((each for each in snapshot.topics if each.name == name), None)
+    if topic is None or not any(_DELETING_KEYS.fullmatch(each.key) for each in changes):
+        return None
+    try:
+        checked = await session.metadata.alter_configs(
+            resource_type=cluster_pb2.CONFIG_RESOURCE_TYPE_TOPIC,
+            resource_name=name,
+            changes=changes,
+            validate_only=True,
+        )
+    except (InvalidRequestError, PreconditionError):
+        return None
+    loss = await _loss_by_change(
+        session, snapshot, topic, {**implied_of(topic.configs), **checked.configs}
+    )
+    return loss.text if loss else None
+
+
+async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
+    """Returns what is lost with each of these topics that exists and has records."""
+    snapshot = await session.metadata.snapshot()
+    losses = [
+        await loss_by_deletion(session, snapshot, each)
+        for each in snapshot.topics
+        if each.name in names
+    ]
+    return [text for each in losses if (text := each.text)]
+
+
+async def _loss_by_change(
+    session: Session,
+    snapshot: cluster_pb2.ClusterSnapshot,
+    topic: cluster_pb2.Topic,
+    configs: Mapping[str, str],
+) -> Loss | None:
+    """Returns what a topic loses if it gets these configs; None, without asking a broker, if they keep at least as much."""
+    defaults = await read_topic_defaults(session.metadata, snapshot)
+    before, after = retention_of(topic.configs, defaults), retention_of(configs, defaults)
+    old, new = _in_force(before), _in_force(after)
+    leaves_tiering = before[REMOTE_STORAGE_ENABLE] and not after[REMOTE_STORAGE_ENABLE]
+    starts_compaction = after.is_compacted and not before.is_compacted
+    if not (
+        leaves_tiering
+        or starts_compaction
+        or new.age_ms < old.age_ms
+        or new.size_bytes < old.size_bytes
+    ):
+        return None
+    logs, unknown = await _read_logs(
+        session, snapshot, topic, is_tiered=before[REMOTE_STORAGE_ENABLE]
+    )
+    grace_ms, now_ms = await _grace_ms(session, after), SystemClock().now_ms()
+    total = records = kept = 0
+    for log in logs:
+        start = max(log.start_under(new, now_ms), log.local_start_offset if leaves_tiering else 0)
+        total += log.end_offset - log.start_offset
+        records += start - log.start_offset
+        # A topic that goes on copying tiers its records before they expire.
+        kept += max(
+            0, (start if after.is_copied else min(start, log.tiered_until)) - log.start_offset
+        )
+    return Loss(
+        topic=topic.name,
+        total_records=total,
+        records=records,
+        final_records=records - kept if grace_ms else records,
+        compactable_records=total - records if starts_compaction else 0,
+        unknown_partitions=unknown,
+        grace_ms=grace_ms,
+    )
+
+
+async def loss_by_deletion(
+    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: cluster_pb2.Topic
+) -> Loss:
+    """Returns what is lost with a topic."""
+    settings = retention_of(topic.configs, {})
+    logs, unknown = await _read_logs(
+        session, snapshot, topic, is_tiered=settings[REMOTE_STORAGE_ENABLE]
+    )
+    total = sum(each.end_offset - each.start_offset for each in logs)
+    grace_ms = await _grace_ms(session, settings)
+    return Loss(
+        topic=topic.name,
+        total_records=total,
+        records=total,
+        final_records=0 if grace_ms else total,
+        unknown_partitions=unknown,
+        grace_ms=grace_ms,
+    )
+
+
+def _in_force(settings: Retention) -> Limit:
+    return Limit() if settings[EXPIRATION_PAUSED] else settings.total
+
+
+async def _grace_ms(session: Session, settings: Retention) -> int:
+    state = await read_state(session.metadata)
+    return state.grace_ms if state and settings[TRASH_ENABLE] else 0
+
+
+async def _read_logs(
+    session: Session,
+    snapshot: cluster_pb2.ClusterSnapshot,
+    topic: cluster_pb2.Topic,
+    *,
+    is_tiered: bool,
+) -> tuple[list[LogOutline], int]:
+    """Returns an outline of each partition, and the number of those that are incomplete."""
+    partitions, unknown = partitions_of(topic), set()
+
+    async def read_remote(
+        where: partition_pb2.TopicIdPartition,
+    ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
+        try:
+            found = await read_segments(session.metadata, where) if is_tiered else []
+        except AquiferError:  # as when they are in the metadata topic
+            unknown.add(where.partition)
+            return []
+        return [
+            each
+            for each in found
+            if each.state == segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+        ]
+
+    remote = await in_parallel(map(read_remote, partitions))
+    addresses = {each.broker_id: each.broker_log_address for each in snapshot.brokers if each.alive}
+    leaders = {each.partition: each.leader for each in topic.partitions}
+    queries = defaultdict(list)
+    for where, segments in zip(partitions, remote, strict=True):
+        query = broker_pb2.DescribeLog(
+            topic_id_partition=where,
+            segments_from_offset=max((each.end_offset + 1 for each in segments), default=0),
+            max_segments=_MAX_LOCAL_SEGMENTS,
+        )
+        queries[addresses.get(leaders[where.partition], "")].append(query)
+    local: dict[int, broker_pb2.LogDescription] = {}
+
+    async def read_local(address: str) -> None:
+        with suppress(AquiferError):
+            for start in range(0, len(queries[address]), _LOGS_A_CALL):
+                logs = queries[address][start : start + _LOGS_A_CALL]
+                for each in (await session.broker(address).describe_logs(logs=logs)).logs:
+                    if not each.missing:
+                        local[each.topic_id_partition.partition] = each
+
+    await in_parallel(read_local(address) for address in queries if address)
+    unknown |= leaders.keys() - local.keys()
+    pairs = zip(partitions, remote, strict=True)
+    return [outline(segments, local.get(where.partition)) for where, segments in pairs], len(
+        unknown
+    )
+
+
+def outline(
+    remote: Sequence[segment_pb2.RemoteLogSegmentMetadata], log: broker_pb2.LogDescription | None
+) -> LogOutline:
+    """Joins a partition's finished segments, in the order of their start offsets, with its leader's log."""
+    found = [
+        Span(each.end_offset + 1, each.segment_size_bytes, each.max_timestamp_ms) for each in remote
+    ]
+    tiered_until = max((each.end_offset for each in found), default=0)
+    start = remote[0].start_offset if remote else 0
+    if log is not None:
+        start = log.log_start_offset
+        rolled = [
+            Span(each.end_offset + 1, each.size_bytes, each.max_timestamp_ms)
+            for each in log.segments
+        ]
+        rest_bytes = max(0, log.local_only_bytes - sum(each.size_bytes for each in rolled))
+        found += [
+            *rolled,
+            Span(log.log_end_offset, rest_bytes, log.active_segment.max_timestamp_ms),
+        ]
+    spans: list[Span] = []
+    for each in found:
+        if each.end_offset > (spans[-1].end_offset if spans else start):
+            spans.append(each)
+    return LogOutline(
+        start_offset=start,
+        local_start_offset=log.local_log_start_offset if log else tiered_until,
+        tiered_until=tiered_until,
+        spans=spans,
+    )

@@ -1,0 +1,29 @@
+"""The page of the trash."""
+
+from typing import Final
+
+from aiohttp import web
+
+from aquifer_admin.trash.contents import grace_text
+from aquifer_admin.web.pages.replica import replica_page
+from aquifer_admin.web.paging import page_of
+from aquifer_admin.web.site import SITE, render
+
+routes: Final = web.RouteTableDef()
+
+
+@routes.get("/trash")
+async def _trash(request: web.Request) -> web.Response:
+    queries = request.app[SITE].queries
+    if replica := await queries.replica():
+        return await replica_page(request, replica)
+    trash = await queries.trash()
+    found = trash.value
+    return render(
+        request,
+        "trash.html",
+        trash=trash,
+        grace=grace_text(found.state) if found else "",
+        topics=page_of(request, found.topics if found else [], parameter="topics"),
+        segments=page_of(request, found.segments_by_topic if found else []),
+    )

@@ -1,0 +1,35 @@
+"""Asks the metadata service what has become of deleted topics."""
+
+from collections.abc import Collection
+from typing import Final
+
+from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_broker.log.trash_keeper import TopicFates
+
+_DEADLINE_S: Final = 10.0
+_IDS_A_CALL: Final = 5_000
+
+
+async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:
+    """Implements `AskFates`. A service that predates the trash keeps no topic."""
+    stub, texts = TrashServiceStub(channel), list(map(str, topic_ids))
+    kept: set[KafkaUuid] = set()
+    gone: set[KafkaUuid] = set()
+    for start in range(0, len(texts), _IDS_A_CALL):
+        request = pb.GetTopicFatesRequest(topic_ids=texts[start : start + _IDS_A_CALL])
+        try:
+            response = await call_unary(stub.GetTopicFates, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return TopicFates(kept=(), gone=topic_ids)
+            raise
+        kept.update(map(KafkaUuid.parse, response.kept))
+        gone.update(map(KafkaUuid.parse, response.gone))
+    return TopicFates(kept=kept, gone=gone)

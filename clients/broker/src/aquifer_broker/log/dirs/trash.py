@@ -1,0 +1,165 @@
+"""Keeps the logs of deleted topics while those can be restored.
+
+Such a log is a `*-stray` directory with a note in it. Kafka and earlier releases leave strays alone, and a recovery can adopt them.
+"""
+
+import json
+import shutil
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from aquifer_core.formats.log_dir.segment_files import partition_directory
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+
+from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, read_topic_id
+from aquifer_broker.log.errors import LogStorageError
+
+NOTE_NAME: Final = "aquifer-trash"
+_MIN_FREE: Final = 0.1
+"""Below this share of free space, a disk gives up its trash."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashedLog:
+    """The log of a deleted topic. It implements `CheckpointedLog`.
+
+    Attributes:
+        delete_delay_ms: How long its files stay for readers once it is erased.
+        is_proven: The topic is known to be deleted. Otherwise the broker has only found it missing, and never erases the log.
+    """
+
+    topic_id_partition: TopicIdPartition
+    home: LogDir
+    directory: Path
+    log_start_offset: int
+    delete_delay_ms: int = 0
+    is_proven: bool = True
+    checkpointed_recovery_point: int = 0
+    high_watermark: int = 0
+
+
+class LogTrash:
+    """The trashed logs of a broker, oldest first. Methods that block say so; the owner calls them one at a time."""
+
+    def __init__(self) -> None:
+        self._logs: dict[TopicIdPartition, TrashedLog] = {}
+
+    def topic_ids(self) -> set[KafkaUuid]:
+        """Returns the topics that have a log here."""
+        return {each.topic_id for each in tuple(self._logs)}
+
+    def of_topics(self, topic_ids: Collection[KafkaUuid]) -> list[TrashedLog]:
+        """Returns their logs."""
+        return [log for key, log in tuple(self._logs.items()) if key.topic_id in topic_ids]
+
+    def has(self, topic_id_partition: TopicIdPartition) -> bool:
+        """Whether a partition has a log here."""
+        return topic_id_partition in self._logs
+
+    def load(self, homes: Iterable[LogDir]) -> None:
+        """Finds what earlier processes have left. Blocks."""
+        found: list[tuple[float, TrashedLog]] = []
+        for home in homes:
+            with suppress(LogStorageError), home.guard:
+                found += filter(
+                    None, (_read(home, each) for each in home.path.glob(f"*{STRAY_SUFFIX}"))
+                )
+        for _, log in sorted(found, key=lambda each: each[0]):
+            self._logs[log.topic_id_partition] = log
+
+    def add(self, log: TrashedLog) -> None:
+        """Adds a directory that was just set aside. If a crash loses the note, it is an ordinary stray. Blocks.
+
+        Raises:
+            LogStorageError: The disk failed.
+        """
+        self._logs[log.topic_id_partition] = log
+        if log.is_proven:
+            partition = log.topic_id_partition
+            note = {
+                "topic": partition.topic,
+                "partition": partition.partition,
+                "log_start_offset": log.log_start_offset,
+            }
+            with log.home.guard:
+                (log.directory / NOTE_NAME).write_text(json.dumps(note))
+
+    def prove(self, topic_ids: Collection[KafkaUuid]) -> None:
+        """Notes that these topics are in the cluster's trash. Blocks."""
+        for log in self.of_topics(topic_ids):
+            if not log.is_proven:
+                with suppress(LogStorageError):
+                    self.add(replace(log, is_proven=True))
+
+    def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
+        """Renames a log into place, and returns its log dir; None if there is none. Blocks.
+
+        Raises:
+            LogStorageError: The disk failed.
+        """
+        log = self._logs.get(topic_id_partition)
+        if log is None:
+            return None
+        home = log.home
+        with home.guard:
+            if is_there := log.directory.exists():
+                # First, so that records below the log start stay deleted after a crash.
+                home.checkpoints.take([log])
+                home.checkpoints.save()
+                (log.directory / NOTE_NAME).unlink(missing_ok=True)
+                name = partition_directory(topic_id_partition.topic, topic_id_partition.partition)
+                log.directory.rename(home.path / name)
+                fsync_directory(home.path)
+        del self._logs[topic_id_partition]
+        return home if is_there else None
+
+    def give_up(self, log: TrashedLog) -> Path | None:
+        """Forgets a log. If it is proven, it is renamed for deletion, and its new path is returned. Blocks."""
+        if self._logs.get(log.topic_id_partition) is not log:
+            return None
+        del self._logs[log.topic_id_partition]
+        with suppress(LogStorageError), log.home.guard:
+            if log.is_proven and log.directory.exists():
+                name = log.directory.name.removesuffix(STRAY_SUFFIX)
+                return log.directory.rename(log.directory.with_name(name[:248] + DELETE_SUFFIX))
+        return None
+
+    def crowding(self) -> list[TrashedLog]:
+        """Returns the oldest logs that must go for each disk to have its share of free space. Blocks."""
+        by_home: defaultdict[LogDir, list[TrashedLog]] = defaultdict(list)
+        for log in tuple(self._logs.values()):
+            if log.is_proven:
+                by_home[log.home].append(log)
+        chosen = []
+        for home, logs in by_home.items():
+            with suppress(OSError):
+                usage = shutil.disk_usage(home.path)
+                lacking = usage.total * _MIN_FREE - usage.free
+                for log in logs:
+                    if lacking <= 0:
+                        break
+                    chosen.append(log)
+                    lacking -= sum(each.stat().st_size for each in log.directory.glob("*"))
+        return chosen
+
+
+def _read(home: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
+    """Returns a stray with a valid note, and the time of that."""
+    try:
+        note = json.loads((path / NOTE_NAME).read_bytes())
+        if (topic_id := read_topic_id(path)) is None:
+            return None
+        log = TrashedLog(
+            topic_id_partition=TopicIdPartition(topic_id, note["topic"], int(note["partition"])),
+            home=home,
+            directory=path,
+            log_start_offset=int(note["log_start_offset"]),
+        )
+    except (FileNotFoundError, NotADirectoryError, ValueError, KeyError, TypeError):
+        return None
+    return (path / NOTE_NAME).stat().st_mtime, log

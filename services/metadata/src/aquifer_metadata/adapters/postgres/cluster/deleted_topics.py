@@ -1,0 +1,217 @@
+"""Keeps what a deleted topic needs to return, and gives it back when the topic is created under its id.
+
+While a topic has a row in `deleted_topic`, its marked partitions are not listed for deletion, and brokers keep its logs.
+"""
+
+import uuid
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, NewTopic, PartitionInfo
+from aquifer_core.config.conversion import CONVERSION
+from aquifer_core.config.declared import configs_to_store
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    REMOTE_STORAGE_ENABLE,
+    is_coordinated,
+    is_true,
+)
+from aquifer_core.errors import ErrorReason, InvalidRequestError
+from aquifer_core.state import RemotePartitionDeleteState
+from sqlalchemy import select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.tables import coordinated_log, deleted_topic
+from aquifer_metadata.domain import leadership
+
+DATABASE_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
+
+# The later of the two clocks counts, so that one which is behind cannot shorten the grace period.
+_KEEP: Final = text(f"""
+INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
+SELECT topic_id, name, configs,
+  (SELECT jsonb_agg(jsonb_build_object('replicas', replicas, 'isr', isr, 'leader_epoch', leader_epoch,
+     'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(b) FROM partition_bounds b WHERE (b.topic_id, b.partition) = (p.topic_id, p.partition))
+   ) ORDER BY partition) FROM topic_partition p WHERE p.topic_id = t.topic_id),
+  (SELECT coalesce(jsonb_agg(o), '[]') FROM group_offset o WHERE o.topic = t.name AND coalesce(o.topic_id, t.topic_id) = t.topic_id),
+  (SELECT coalesce(jsonb_agg(s), '[]') FROM share_state s WHERE s.topic_id = t.topic_id),
+  now_ms, now_ms + :grace_ms
+FROM topic t, greatest(:now_ms, {DATABASE_NOW_MS}) now_ms WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
+ON CONFLICT (topic_id) DO NOTHING
+""")
+# The retention of the offsets starts anew, since their groups could not commit meanwhile.
+# With the known bounds, the audit notices records that have not returned.
+_TAKE_BACK: Final = text("""
+WITH taken AS (DELETE FROM deleted_topic WHERE topic_id = :topic_id RETURNING partitions, group_offsets, share_states),
+bounds AS (
+  INSERT INTO partition_bounds
+  SELECT b.* FROM taken, jsonb_array_elements(partitions) p, jsonb_populate_record(NULL::partition_bounds, nullif(p -> 'bounds', 'null')) b
+  WHERE b.topic_id IS NOT NULL ON CONFLICT DO NOTHING),
+shares AS (
+  INSERT INTO share_state (group_id, topic_id, partition, start_offset, ranges)
+  SELECT group_id, topic_id, partition, start_offset, ranges FROM taken, jsonb_populate_recordset(NULL::share_state, share_states)
+  ON CONFLICT DO NOTHING)
+INSERT INTO group_offset (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
+SELECT group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id
+FROM taken, jsonb_populate_recordset(NULL::group_offset, group_offsets)
+ON CONFLICT DO NOTHING
+""")
+_MAKE_DUE: Final = text(f"""
+UPDATE remote_log_partition SET delete_event_timestamp_ms = 0
+WHERE (topic_id, partition) IN (
+  SELECT topic_id, partition FROM remote_log_partition
+  WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d}
+  ORDER BY 1, 2 FOR UPDATE)
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptTopic:
+    """A deleted topic. A partition is an empty mapping if it has never been on a broker."""
+
+    configs: Mapping[str, str]
+    partitions: Sequence[Mapping[str, Any]]
+
+    def completing(self, new: NewTopic, brokers: Sequence[BrokerInfo]) -> NewTopic:
+        """Fills in what a request leaves open: the settings, the partition count and the brokers that have the logs."""
+        configs = configs_to_store({**self.configs, **new.configs}, self.configs, new.configs)
+        count = max(new.num_partitions, len(new.assignments), len(self.partitions))
+        known = {each.broker_id for each in brokers}
+        replicas = [
+            tuple(broker_id for broker_id in each.get("replicas", ()) if broker_id in known)
+            for each in self.partitions
+        ]
+        survivors = next(filter(None, replicas), ())
+        if is_coordinated(configs) or not survivors:
+            return replace(new, configs=configs, num_partitions=count, assignments={})
+        # The factory wants equal numbers of replicas. `placed` gives each partition its own.
+        return replace(
+            new,
+            configs=configs,
+            num_partitions=count,
+            assignments=dict.fromkeys(range(count), survivors),
+        )
+
+    def check_request(self, given: NewTopic, completed: NewTopic) -> None:
+        """Refuses a request that would leave records behind.
+
+        Raises:
+            InvalidRequestError: It has fewer partitions or other replicas than the topic had, or changes its kind.
+        """
+        count = len(given.assignments) or given.num_partitions
+        if 0 <= count < len(self.partitions):
+            raise InvalidRequestError(
+                f"topic id {given.topic_id} had {len(self.partitions)} partitions; create enough"
+                " partitions to include them, or leave the count out",
+                reason=ErrorReason.INVALID_PARTITIONS,
+                metadata={"topic": given.name},
+            )
+        had = {
+            number: tuple(each.get("replicas", ())) for number, each in enumerate(self.partitions)
+        }
+        if completed.assignments and (
+            given.replication_factor not in (-1, len(had[0]))
+            or any(set(given.assignments.get(key, each)) != set(each) for key, each in had.items())
+        ):
+            raise InvalidRequestError(
+                f"topic id {given.topic_id} returns to the brokers that have its logs; leave the"
+                " replicas out, and reassign it afterwards",
+                reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+                metadata={"topic": given.name},
+            )
+        for key in (REMOTE_STORAGE_ENABLE, DISKLESS_ENABLE, CONVERSION):
+            if (
+                self.configs.get(key, "false").lower()
+                != completed.configs.get(key, "false").lower()
+            ):
+                named = DISKLESS_MODE if key == CONVERSION else key
+                raise refusal(
+                    named,
+                    given.configs.get(named, completed.configs.get(named, "")),
+                    "a deleted topic returns as the kind of topic that it was; change that afterwards",
+                )
+
+    def placed(
+        self, partitions: Sequence[PartitionInfo], brokers: Sequence[BrokerInfo]
+    ) -> tuple[PartitionInfo, ...]:
+        """Returns the new partitions to the brokers that they had, in epochs above the old ones."""
+        known = {each.broker_id for each in brokers}
+        live = {each.broker_id for each in brokers if each.alive}
+        result = list(partitions)
+        for number, kept in enumerate(self.partitions[: len(result)]):
+            if not kept:
+                continue
+            replicas = tuple(each for each in kept["replicas"] if each in known)
+            if replicas and not is_coordinated(self.configs):
+                result[number] = _returned(result[number], replicas, kept["isr"], live)
+            result[number] = replace(
+                result[number],
+                leader_epoch=max(result[number].leader_epoch, kept["leader_epoch"] + 1),
+                partition_epoch=kept["partition_epoch"] + 1,
+            )
+        return tuple(result)
+
+    @property
+    def is_tiered(self) -> bool:
+        """Whether its remote partitions were marked by its deletion, and not before."""
+        return is_true(self.configs, REMOTE_STORAGE_ENABLE)
+
+
+def _returned(
+    new: PartitionInfo, replicas: tuple[int, ...], isr: Collection[int], live: Collection[int]
+) -> PartitionInfo:
+    """The replicas compare their logs, since a broker may have lost or given up its own. Any former ISR member has all records."""
+    partition = replace(
+        leadership.recovering(leadership.created(new.partition, replicas, live)),
+        leader_epoch=new.leader_epoch,
+    )
+    if len(replicas) == 1:
+        return replace(partition, leader_recovering=True)
+    in_sync = tuple(each for each in replicas if each in isr)
+    awaited = tuple(each for each in in_sync if each in live) or in_sync or replicas
+    return replace(partition, leader=NO_LEADER, last_known_isr=awaited)
+
+
+async def keep(
+    connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int, grace_ms: int
+) -> None:
+    """Puts topics in the trash. Call it in the transaction that deletes them, while their rows exist."""
+    if topic_ids:
+        values = {"topic_ids": list(topic_ids), "now_ms": now_ms, "grace_ms": grace_ms}
+        await connection.execute(_KEEP, values)
+
+
+async def find_kept(connection: AsyncConnection, new: NewTopic) -> KeptTopic | None:
+    """Returns the deleted topic that a request names by id and name."""
+    if new.topic_id is None:
+        return None
+    query = select(deleted_topic.c.configs, deleted_topic.c.partitions).where(
+        deleted_topic.c.topic_id == to_uuid(new.topic_id), deleted_topic.c.name == new.name
+    )
+    row = (await connection.execute(query)).one_or_none()
+    return None if row is None else KeptTopic(configs=row.configs, partitions=row.partitions)
+
+
+async def take_back(connection: AsyncConnection, topic_id: uuid.UUID, *, had_logs: bool) -> None:
+    """Takes a topic that exists again out of the trash, and returns its groups' offsets.
+
+    Args:
+        had_logs: The journal still had its logs. A rebuild drops those of deleted topics, which then continue after their segments.
+    """
+    await connection.execute(_TAKE_BACK, {"topic_id": topic_id})
+    if not had_logs:
+        logs = coordinated_log.c
+        query = select(logs.topic_id, logs.partition, logs.released_epoch + 1, logs.end_offset)
+        rows = await connection.execute(query.where(logs.topic_id == topic_id))
+        await rewind_groups(connection, list(map(ResumedLog._make, rows)))
+
+
+async def make_due(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
+    """Lets managers delete the marked partitions of topics that are not in the trash, however recent the marks are."""
+    if topic_ids:
+        await connection.execute(_MAKE_DUE, {"topic_ids": list(topic_ids)})

@@ -1,0 +1,222 @@
+"""`TrashStore` on PostgreSQL."""
+
+import uuid
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from typing import Any, Final
+
+import structlog
+from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ports import Clock
+from aquifer_core.state import RemoteLogSegmentState
+from sqlalchemy import Row, delete, exists, select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS, make_due
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
+from aquifer_metadata.adapters.postgres.tables import cluster, deleted_topic, topic
+from aquifer_metadata.adapters.postgres.trash.reservations import reserve
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
+from aquifer_metadata.domain import trash
+from aquifer_metadata.domain.trash import (
+    DeletedSegment,
+    DeletedTopic,
+    Reservation,
+    TrashPolicy,
+    TrashState,
+)
+
+logger = structlog.get_logger(__name__)
+
+_PAGE: Final = 500
+_FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+_DELETING: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
+_OWN: Final = "x.topic_id = :topic_id AND x.partition = :partition"
+_SEGMENT: Final = text(f"""
+SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
+  coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE 'rebuilt %', false) AS is_failed_copy,
+  t.topic_id IS NULL AND EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN} AND delete_state IS NOT NULL)
+    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id) AS is_released,
+  EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
+    WHERE segment_id = :segment_id AND end_offset < earliest_log_offset) AS is_below_start,
+  CASE WHEN t.configs ->> 'cleanup.policy' LIKE '%compact%' THEN (
+    SELECT greatest(0, {DATABASE_NOW_MS} - min(created_at_ms)) FROM remote_log_segment x
+    WHERE {_OWN} AND (state = {_FINISHED} OR segment_id = :segment_id)
+      AND coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset) ELSE 0 END AS uncompacted_for_ms
+FROM cluster c LEFT JOIN topic t ON t.topic_id = :topic_id
+LEFT JOIN LATERAL (
+  SELECT reason, from_state FROM remote_log_segment_event
+  WHERE segment_id = :segment_id AND to_state = {_DELETING} ORDER BY sequence LIMIT 1) e ON true
+""")
+_TOPICS: Final = text(f"""
+SELECT topic_id, restored_from, name, jsonb_array_length(partitions),
+  CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END,
+  deleted_ms, kept_until_ms, sizes.*
+FROM deleted_topic d, LATERAL (
+  SELECT count(*), coalesce(sum(segment_size_bytes), 0)::bigint FROM remote_log_segment s
+  WHERE :with_sizes AND s.topic_id = d.topic_id AND state = {_FINISHED}) sizes
+WHERE topic_id > :after AND :name IN (name, '') AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id)
+ORDER BY topic_id LIMIT {_PAGE}
+""")
+_FATES: Final = text("""
+SELECT id, EXISTS (SELECT FROM deleted_topic WHERE topic_id = id) AS is_kept FROM unnest(CAST(:topic_ids AS uuid[])) id
+WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = id)
+""")
+# A row of a topic that exists is left by a process of an earlier release, or by a rebuild that has found the topic alive.
+_DUE: Final = text(f"""
+SELECT topic_id FROM deleted_topic d WHERE NOT {DELETION_SUSPENDED}
+  AND (kept_until_ms <= least(:now_ms, {DATABASE_NOW_MS}) OR EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id))
+LIMIT {_PAGE}
+""")
+
+
+class SqlTrashStore:
+    """Implements `TrashStore`."""
+
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        policy: TrashPolicy,
+        *,
+        clock: Clock,
+        trace_id: Callable[[], str],
+        max_partitions: int,
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._policy = policy
+        self._clock = clock
+        self._trace_id = trace_id
+        self._max_partitions = max_partitions
+
+    async def describe(self) -> TrashState:
+        return await self._database.read(self._state)
+
+    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
+        partition = segment_id.topic_id_partition
+        values = partition_key(partition).values | {"segment_id": segment_uuid(segment_id)}
+
+        async def work(connection: AsyncConnection) -> dict[str, Any]:
+            if (row := (await connection.execute(_SEGMENT, values)).one_or_none()) is None:
+                raise change_log.not_initialized()
+            return row._asdict()
+
+        found = await self._database.read(work)
+        cluster_id = found.pop("cluster_id")
+        grace_ms = self._policy.cluster_grace_ms(by_default=found.pop("trash_by_default"))
+        segment = DeletedSegment(topic=partition.topic, **found)
+        return Disposal(
+            keep_ms=trash.keep_ms(segment, self._policy, grace_ms),
+            reason=trash.reason_of(segment),
+            cluster_id=cluster_id,
+            grace_ms=grace_ms,
+        )
+
+    async def deleted_topics(
+        self, name: str, *, with_sizes: bool
+    ) -> AsyncIterator[Sequence[DeletedTopic]]:
+        values = {"name": name, "with_sizes": with_sizes, "after": uuid.UUID(int=0)}
+
+        async def work(connection: AsyncConnection) -> Sequence[Row[*tuple[Any, ...]]]:
+            return (await connection.execute(_TOPICS, values)).all()
+
+        while rows := await self._database.read(work):
+            yield [
+                DeletedTopic(
+                    str(from_uuid(topic_id)), str(from_uuid(source)) if source else "", *rest
+                )
+                for topic_id, source, *rest in rows
+            ]
+            if len(rows) < _PAGE:
+                return
+            values["after"] = rows[-1].topic_id
+
+    async def fates(self, topic_ids: Collection[KafkaUuid]) -> dict[KafkaUuid, bool]:
+
+        async def work(connection: AsyncConnection) -> dict[KafkaUuid, bool]:
+            await check_not_recovering(connection)
+            rows = await connection.execute(_FATES, {"topic_ids": list(map(to_uuid, topic_ids))})
+            return {from_uuid(row.id): row.is_kept for row in rows}
+
+        return await self._database.read(work)
+
+    async def release(self, topic_ids: Collection[KafkaUuid]) -> None:
+        keys = list(map(to_uuid, topic_ids))
+        for start in range(0, len(keys), _PAGE):
+            await self._release(keys[start : start + _PAGE])
+
+    async def release_due(self) -> None:
+        """Releases the topics whose grace period has ended by this clock and by the database's. Safe on several replicas at once."""
+        while await self._database.read(self._due):
+            await self._release(None)
+
+    async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
+
+        async def work(connection: AsyncConnection) -> Reservation:
+            changes = await change_log.begin(connection)
+            grace_ms = max((await self._state(connection)).grace_ms, trash.DEFAULT_GRACE_MS)
+            reserved = await reserve(
+                connection,
+                name,
+                to_uuid(source) if source else None,
+                partitions=partitions,
+                max_partitions=self._max_partitions,
+                grace_ms=grace_ms,
+            )
+            await changes.finish(force=True)
+            return reserved
+
+        reserved = await self._database.write_contended(work)
+        self._signal.changed(CLUSTER)
+        return reserved
+
+    async def _state(self, connection: AsyncConnection) -> TrashState:
+        query = select(cluster.c.cluster_id, cluster.c.trash_by_default)
+        if (row := (await connection.execute(query)).one_or_none()) is None:
+            raise change_log.not_initialized()
+        grace_ms = self._policy.cluster_grace_ms(by_default=row.trash_by_default)
+        return TrashState(grace_ms, self._policy.grace_ms is not None, *row)
+
+    async def _due(self, connection: AsyncConnection) -> list[uuid.UUID]:
+        return list(await connection.scalars(_DUE, {"now_ms": self._clock.now_ms()}))
+
+    async def _release(self, topic_ids: Sequence[uuid.UUID] | None) -> None:
+        """Releases the given topics, or a page of those that are due once the cluster is locked."""
+
+        async def work(connection: AsyncConnection) -> list[str]:
+            changes = await change_log.begin(connection)
+            chosen = await self._due(connection) if topic_ids is None else topic_ids
+            kept = deleted_topic.c
+            is_live = exists().where(topic.c.topic_id == kept.topic_id).label("is_live")
+            taken = await connection.execute(
+                delete(deleted_topic)
+                .where(has_id_of(kept.topic_id, chosen))
+                .returning(kept.topic_id, kept.name, kept.configs, is_live)
+            )
+            gone = sorted((row for row in taken if not row.is_live), key=lambda row: row.topic_id)
+            for row in gone:
+                # A rebuild or a restore may have recorded segments since the deletion.
+                if is_true(row.configs, REMOTE_STORAGE_ENABLE):
+                    await mark_topic(
+                        connection,
+                        row.topic_id,
+                        row.name,
+                        tiered=False,
+                        now_ms=self._clock.now_ms(),
+                        trace_id=self._trace_id(),
+                    )
+            await make_due(connection, [row.topic_id for row in gone])
+            await changes.finish(force=bool(gone))
+            return [row.name for row in gone]
+
+        if names := await self._database.write_contended(work):
+            logger.info("deleted_topics_released", topics=len(names), examples=names[:10])
+            self._signal.changed(CLUSTER)

@@ -1,0 +1,179 @@
+"""Decides what the trash keeps, and for how long."""
+
+import re
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, Disposal, TrashReason
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.remote_log.replacement import REPLACED
+from aquifer_core.remote_log.retention_values import RetentionReason
+
+DEFAULT_GRACE_MS: Final = 24 * 3_600_000
+_LONGEST_COMPACTION_LAG_MS: Final = 7 * DEFAULT_GRACE_MS
+_LAG: Final = "max.compaction.lag.ms"
+_REASONS: Final = {
+    RetentionReason.RETENTION_TIME.value: TrashReason.RETENTION_TIME,
+    RetentionReason.RETENTION_SIZE.value: TrashReason.RETENTION_SIZE,
+    RetentionReason.LOG_START_OFFSET_BREACH.value: TrashReason.BELOW_LOG_START,
+    RetentionReason.NOT_IN_LINEAGE.value: TrashReason.NOT_IN_LINEAGE,
+    "PARTITION_DELETED": TrashReason.PARTITION_DELETED,
+    "rebuilt": TrashReason.REBUILD,
+    "scrub": TrashReason.SCRUB,
+    "": TrashReason.APACHE_KAFKA,
+}
+"""By the first word of the reason in a segment's history. Apache Kafka gives none."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashPolicy:
+    """The settings of the trash.
+
+    Attributes:
+        grace_ms: The configured grace period; None to use the cluster's default.
+        final_topics: Matches the names of topics that opt out.
+    """
+
+    grace_ms: int | None = None
+    final_topics: re.Pattern[str] | None = None
+
+    def cluster_grace_ms(self, *, by_default: bool) -> int:
+        """Returns the grace period. `by_default` says that the cluster is not older than the trash."""
+        if self.grace_ms is not None:
+            return self.grace_ms
+        return DEFAULT_GRACE_MS if by_default else 0
+
+    def has_opted_out(self, name: str, configs: Mapping[str, str]) -> bool:
+        """Whether a topic's deletions are final."""
+        return configs.get(TRASH_ENABLE, "").strip().lower() == "false" or bool(
+            self.final_topics and self.final_topics.fullmatch(name)
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeletedSegment:
+    """What metadata knows of a segment that is being deleted.
+
+    Attributes:
+        configs: Those of its topic; None if that is deleted or is Apache Kafka's.
+        reason: From the event that began its deletion; None if there is none.
+        is_failed_copy: It was never finished, so no reader has seen it.
+        is_released: Its topic is deleted, and has had its time in the trash.
+        is_below_start: It ends below the recorded start of its log.
+        uncompacted_for_ms: How long the partition's oldest segment that awaits compaction has been in the store.
+    """
+
+    topic: str
+    configs: Mapping[str, str] | None = None
+    reason: str | None = None
+    is_failed_copy: bool = False
+    is_released: bool = False
+    is_below_start: bool = False
+    uncompacted_for_ms: int = 0
+
+    @property
+    def first_word(self) -> str | None:
+        """The first word of the reason."""
+        return None if self.reason is None else self.reason.partition(" ")[0].removesuffix(":")
+
+
+def keep_ms(segment: DeletedSegment, policy: TrashPolicy, grace_ms: int) -> int:
+    """Returns how long a segment stays in the trash.
+
+    The inputs of a merge or a compaction do not, because their output was seen in the store. Any other segment of a compacted topic
+    leaves by the time at which compaction would have reached a tombstone that it has not seen.
+    """
+    configs = segment.configs or {}
+    if (
+        segment.is_failed_copy
+        or segment.is_released
+        or segment.first_word == REPLACED
+        or policy.has_opted_out(segment.topic, configs)
+    ):
+        return 0
+    if "compact" not in configs.get("cleanup.policy", ""):
+        return grace_ms
+    lag_ms = _LONGEST_COMPACTION_LAG_MS
+    with suppress(KeyError, InvalidConfigurationError):
+        lag_ms = min(lag_ms, TOPIC_DEFINITIONS[_LAG].parse(configs[_LAG]))
+    return max(0, min(grace_ms, lag_ms - segment.uncompacted_for_ms))
+
+
+def reason_of(segment: DeletedSegment) -> TrashReason:
+    """Returns why a segment was deleted, as the trash lists it."""
+    word = segment.first_word
+    reason = TrashReason.UNKNOWN if word is None else _REASONS.get(word, TrashReason.UNKNOWN)
+    if reason is TrashReason.NOT_IN_LINEAGE and segment.is_below_start:
+        return TrashReason.BELOW_LOG_START  # A log forgets the leader epochs below its start.
+    if segment.configs is None:
+        return reason
+    of_nodes = {
+        TrashReason.PARTITION_DELETED: TrashReason.TIERING_DISABLED,
+        TrashReason.APACHE_KAFKA: TrashReason.UNKNOWN,
+    }
+    return of_nodes.get(reason, reason)
+
+
+class TrashState(NamedTuple):
+    """The fields of the message `DescribeTrashResponse`."""
+
+    grace_ms: int
+    is_chosen: bool
+    cluster_id: str
+    is_on_by_default: bool
+
+
+class DeletedTopic(NamedTuple):
+    """The fields of the message `DeletedTopic`."""
+
+    topic_id: str
+    restored_from: str
+    name: str
+    partitions: int
+    groups: int
+    deleted_ms: int
+    kept_until_ms: int
+    segments: int
+    size_bytes: int
+
+
+class Reservation(NamedTuple):
+    """The fields of the message `ReserveRestoredTopicResponse`."""
+
+    topic_id: str
+    source_topic_id: str
+    kafka_cluster_id: str = ""
+
+
+class TrashStore(Protocol):
+    """See the contract of TrashService."""
+
+    async def describe(self) -> TrashState:
+        """Returns the cluster's grace period."""
+        ...
+
+    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
+        """Returns what to do with a segment that is being deleted."""
+        ...
+
+    def deleted_topics(
+        self, name: str, *, with_sizes: bool
+    ) -> AsyncIterator[Sequence[DeletedTopic]]:
+        """Yields pages of the deleted topics with a name, or of all."""
+        ...
+
+    async def fates(self, topic_ids: Collection[KafkaUuid]) -> Mapping[KafkaUuid, bool]:
+        """Returns, for each of the topics that does not exist, whether it is in the trash."""
+        ...
+
+    async def release(self, topic_ids: Collection[KafkaUuid]) -> None:
+        """Ends the grace period of deleted topics."""
+        ...
+
+    async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
+        """Allots the id of a topic for restored segments."""
+        ...

@@ -1,0 +1,66 @@
+"""gRPC front end of `TrashStore`."""
+
+from collections.abc import AsyncIterator
+from dataclasses import asdict
+
+from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
+from aquifer_rpc import convert
+
+from aquifer_metadata.domain.topic_names import check_topic_name
+from aquifer_metadata.domain.trash import TrashStore
+
+
+class TrashServicer(TrashServiceServicer):
+    """Serves `TrashService`."""
+
+    def __init__(self, store: TrashStore) -> None:
+        self._store = store
+
+    async def DescribeTrash(
+        self, request: pb.DescribeTrashRequest, context: object
+    ) -> pb.DescribeTrashResponse:
+        return pb.DescribeTrashResponse(**(await self._store.describe())._asdict())
+
+    async def GetDisposal(
+        self, request: pb.GetDisposalRequest, context: object
+    ) -> pb.GetDisposalResponse:
+        segment_id = convert.segment_id_from_pb(request.segment_id)
+        return pb.GetDisposalResponse(**asdict(await self._store.disposal(segment_id)))
+
+    async def ListDeletedTopics(
+        self, request: pb.ListDeletedTopicsRequest, context: object
+    ) -> AsyncIterator[pb.ListDeletedTopicsResponse]:
+        if request.topic:
+            check_topic_name(request.topic)
+        async for page in self._store.deleted_topics(request.topic, with_sizes=request.with_sizes):
+            yield pb.ListDeletedTopicsResponse(
+                topics=(pb.DeletedTopic(**each._asdict()) for each in page)
+            )
+
+    async def GetTopicFates(
+        self, request: pb.GetTopicFatesRequest, context: object
+    ) -> pb.GetTopicFatesResponse:
+        fates = await self._store.fates(
+            [convert.uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+        )
+        return pb.GetTopicFatesResponse(
+            kept=(str(each) for each, is_kept in fates.items() if is_kept),
+            gone=(str(each) for each, is_kept in fates.items() if not is_kept),
+        )
+
+    async def ReleaseDeletedTopics(
+        self, request: pb.ReleaseDeletedTopicsRequest, context: object
+    ) -> pb.ReleaseDeletedTopicsResponse:
+        await self._store.release(
+            [convert.uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+        )
+        return pb.ReleaseDeletedTopicsResponse()
+
+    async def ReserveRestoredTopic(
+        self, request: pb.ReserveRestoredTopicRequest, context: object
+    ) -> pb.ReserveRestoredTopicResponse:
+        given = request.source_topic_id
+        source = convert.uuid_from_pb(given, "source_topic_id") if given else None
+        reserved = await self._store.reserve(request.name, source, request.partitions)
+        return pb.ReserveRestoredTopicResponse(**reserved._asdict())

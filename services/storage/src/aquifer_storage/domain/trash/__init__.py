@@ -1,0 +1,1 @@
+"""The trash, which keeps deleted segments for a grace period."""

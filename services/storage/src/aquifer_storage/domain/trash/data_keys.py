@@ -1,0 +1,64 @@
+"""Lets key rotation cover the trash, whose segments would be lost with a retired key."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
+
+from aquifer_storage.domain.concurrency.in_order import in_order
+from aquifer_storage.domain.maintenance.key_usage import KeyReference
+from aquifer_storage.domain.maintenance.rewrapping import with_active_key
+from aquifer_storage.domain.manifest.codec import decode_manifest
+from aquifer_storage.domain.manifest.model import Manifest
+from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.transform.data_keys import SegmentTransforms
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+
+_AT_ONCE: Final = 16
+
+
+class TrashKeys:
+    """Finds and rewraps the data keys in the trash."""
+
+    def __init__(
+        self, objects: ObjectStore, keys: ObjectKeys, transforms: SegmentTransforms
+    ) -> None:
+        self._objects = objects
+        self._entries = TrashEntries(objects, keys)
+        self._transforms = transforms
+
+    async def references(self) -> AsyncGenerator[KeyReference, None]:
+        """Yields a reference for each encrypted segment."""
+        async with aclosing(in_order(self._entries.of_topic(), self._read, _AT_ONCE)) as found:
+            async for key, _, manifest in found:
+                if manifest and manifest.encryption:
+                    key_id = manifest.encryption.key.key_id
+                    yield KeyReference(key_id=key_id, kind="trash", object_key=key)
+
+    async def rewrap(self, key_id: str) -> int:
+        """Moves the entries that need a key to the active one, and returns their number. Idempotent.
+
+        Raises:
+            PreconditionError: One of the two keys is missing.
+        """
+
+        async def rewrap(entry: TrashEntry) -> bool:
+            key, data, manifest = await self._read(entry)
+            if not (manifest and manifest.encryption and manifest.encryption.key.key_id == key_id):
+                return False
+            renewed, _ = await with_active_key(data, manifest, self._transforms)
+            return bool(await self._objects.replace(key, renewed, found=data))
+
+        async with aclosing(in_order(self._entries.of_topic(), rewrap, _AT_ONCE)) as results:
+            return sum([each async for each in results])
+
+    async def _read(self, entry: TrashEntry) -> tuple[str, bytes, Manifest | None]:
+        """An entry without a readable manifest cannot be restored, so it needs no key."""
+        key = self._entries.key_of(entry)
+        try:
+            data = await self._objects.get(key)
+            return key, data, decode_manifest(data, key)
+        except (RemoteResourceNotFoundError, CorruptSegmentError):
+            return key, b"", None

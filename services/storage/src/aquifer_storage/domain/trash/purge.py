@@ -1,0 +1,152 @@
+"""Erases segments from the trash, when their time is up or an operator asks.
+
+A purge and a restore both begin by creating a mark at the segment's manifest key, so only one of them gets the data.
+"""
+
+import math
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from typing import Final
+
+import structlog
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptSegmentError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ports import Clock
+
+from aquifer_storage.domain.concurrency.in_order import in_order
+from aquifer_storage.domain.manifest.codec import decode_manifest, encode_abandoned, restored_as
+from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
+from aquifer_storage.domain.ports import ObjectStore, StoreClock
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+
+logger = structlog.get_logger(__name__)
+
+_AT_ONCE: Final = 16
+_LOOK_AGAIN_MS: Final = 3_600_000
+"""Entries of another process that has died are found within this time."""
+_RESTORE_TAKES_MS: Final = 3_600_000
+_MARK: Final = encode_abandoned("erased from the trash")
+
+
+class TrashPurge:
+    """Erases entries with their data. Any number of processes may do so in one store."""
+
+    def __init__(
+        self, objects: ObjectStore, store_clock: StoreClock, keys: ObjectKeys, clock: Clock
+    ) -> None:
+        self._objects = objects
+        self._store_clock = store_clock
+        self._keys = keys
+        self._entries = TrashEntries(objects, keys)
+        self._clock = clock
+        self._due_ms: float = 0
+        self._rests_until_s = -math.inf
+
+    def expect(self, entry: TrashEntry) -> None:
+        """Notes when an entry is due."""
+        self._due_ms = min(self._due_ms, entry.kept_until_ms)
+
+    async def erase_due(self) -> int:
+        """Erases what is due by this process's clock and by the store's, and returns the number of segments.
+
+        It makes no request until an entry that it knows is due. After a pass it rests a millisecond for each entry, so that the
+        listings of a large trash stay rare.
+
+        Raises:
+            AquiferError: A request failed. The other entries were tried.
+        """
+        now_ms = self._clock.now_ms()
+        if now_ms < self._due_ms or self._clock.monotonic_s() < self._rests_until_s:
+            return 0
+        self._due_ms, waiting = now_ms + _LOOK_AGAIN_MS, 0
+
+        async def due() -> AsyncIterator[TrashEntry]:
+            nonlocal waiting
+            store_ms: int | None = None
+            async for entry in self._entries.of_topic():
+                if entry.kept_until_ms <= now_ms:
+                    store_ms = store_ms or await self._store_clock.store_time_ms() or now_ms
+                    if entry.modified_ms + entry.keep_ms <= store_ms:
+                        yield entry
+                        continue
+                waiting += 1
+                self.expect(entry)
+
+        try:
+            return (await self.erase(due()))[0]
+        except BaseException:
+            self._due_ms = 0
+            raise
+        finally:
+            self._rests_until_s = self._clock.monotonic_s() + waiting / 1000
+
+    async def erase(self, entries: AsyncIterator[TrashEntry]) -> tuple[int, int]:
+        """Erases entries now. Returns the number of segments whose data is gone, and their bytes.
+
+        Raises:
+            AquiferError: A request failed. The other entries were tried.
+        """
+
+        async def attempt(entry: TrashEntry) -> TrashEntry | AquiferError | None:
+            try:
+                return entry if await self._erase(entry) else None
+            except AquiferError as error:
+                return error
+
+        segments = stored_bytes = 0
+        failure: AquiferError | None = None
+        async with aclosing(in_order(entries, attempt, _AT_ONCE)) as results:
+            async for result in results:
+                if isinstance(result, AquiferError):
+                    failure = result
+                elif result is not None:
+                    segments, stored_bytes = segments + 1, stored_bytes + result.stored_bytes
+        if segments:
+            logger.info("trash_erased", segments=segments, stored_bytes=stored_bytes)
+        if failure is not None:
+            raise failure
+        return segments, stored_bytes
+
+    async def _erase(self, entry: TrashEntry) -> bool:
+        keys, own_key = entry.keys, self._entries.key_of(entry)
+        data_keys = [keys.log, keys.indexes]
+        if not await self._objects.create(keys.manifest, _MARK):
+            is_unwanted = await self._is_unwanted(entry)
+            if not is_unwanted:
+                if is_unwanted is False:
+                    await self._objects.delete([own_key])
+                return False
+        if entry.is_linked:
+            data_keys = await self._origin_keys(own_key)
+        await self._objects.delete([*data_keys, own_key, keys.manifest])
+        return True
+
+    async def _origin_keys(self, own_key: str) -> list[str]:
+        """The objects that a restored segment has used; none if another restore has taken the entry."""
+        with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
+            if manifest := decode_manifest(await self._objects.get(own_key), own_key):
+                origin = self._keys.of(manifest.data_metadata)
+                return [origin.log, origin.indexes, origin.manifest]
+        return []
+
+    async def _is_unwanted(self, entry: TrashEntry) -> bool | None:
+        """Judges a segment that has an object at its manifest key. Returns None if it is too early to say."""
+        key = entry.keys.manifest
+        try:
+            data = await self._objects.get(key)
+            if decode_manifest(data, key) is not None:
+                return False  # The deletion was interrupted, or the manifest was put back.
+        except RemoteResourceNotFoundError:
+            return None
+        except (CorruptSegmentError, PreconditionError):
+            return False
+        if (target := restored_as(data)) is None:
+            return True
+        if await self._entries.is_live_or_trashed(keys_of_manifest(self._keys.prefix + target)):
+            return False
+        is_abandoned = self._clock.now_ms() > entry.kept_until_ms + _RESTORE_TAKES_MS
+        return is_abandoned or None

@@ -1,0 +1,189 @@
+"""Gives segments in the trash to another topic without moving their data.
+
+The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's manifest key keeps the purge and the sweep
+away from the data, which goes when the new segment does.
+"""
+
+import hashlib
+from collections.abc import AsyncGenerator, AsyncIterator, Collection
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.segment import StoredSegment
+
+from aquifer_storage.domain.concurrency.in_order import in_order
+from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
+from aquifer_storage.domain.manifest.codec import decode_manifest, encode_restored, restored_as
+from aquifer_storage.domain.manifest.model import Manifest
+from aquifer_storage.domain.manifest.store import ManifestStore
+from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
+from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+
+_AT_ONCE: Final = 24
+"""Leaves some of the store's 32 connections to readers."""
+_PAGE: Final = 500
+_CLOCK_MARGIN_MS: Final = 600_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restoration:
+    """A request to restore segments; see `RestoreSegmentsRequest`."""
+
+    topic: str
+    topic_id: KafkaUuid
+    reasons: Collection[str]
+    target_topic: str
+    target_topic_id: KafkaUuid
+    owner: SegmentOwner
+
+
+class TrashRestore:
+    """Restores segments with three requests each. An interrupted run is completed by repeating it."""
+
+    def __init__(
+        self, objects: ObjectStore, keys: ObjectKeys, deleter: BulkDeleter, clock: Clock
+    ) -> None:
+        self._clock = clock
+        self._objects = objects
+        self._keys = keys
+        self._entries = TrashEntries(objects, keys)
+        self._manifests = ManifestStore(objects, keys, cache_bytes=1)
+        self._deleter = deleter
+
+    async def restore(self, wanted: Restoration) -> AsyncGenerator[list[StoredSegment | str], None]:
+        """Yields pages with the target's segments, and a sentence for each one that cannot be restored."""
+        page: list[StoredSegment | str] = []
+        seen: set[RemoteLogSegmentId] = set()
+        taken: list[TrashEntry] = []
+        async for entry, result in self._results(wanted):
+            if isinstance(result, str):
+                page.append(result)
+            else:
+                taken += [entry] if entry else []
+                if result.metadata.segment_id not in seen:
+                    seen.add(result.metadata.segment_id)
+                    page.append(result)
+            if len(page) >= _PAGE:
+                await self._remove(taken)
+                yield page
+                page, taken = [], []
+        await self._remove(taken)
+        yield page
+
+    async def _results(
+        self, wanted: Restoration
+    ) -> AsyncIterator[tuple[TrashEntry | None, StoredSegment | str]]:
+        folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
+        async with aclosing(self._manifests.list(folder)) as earlier:
+            async for stored in earlier:
+                yield None, stored.stored_segment()
+        source = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
+        sizes = {each.key: each.size_bytes async for each in self._objects.list_objects(source)}
+        entries = (
+            each
+            async for each in self._entries.of_topic(wanted.topic, wanted.topic_id)
+            if not wanted.reasons or each.reason in wanted.reasons
+        )
+        attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AT_ONCE)
+        async with aclosing(attempts):
+            async for each in attempts:
+                yield each
+
+    async def _attempt(
+        self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
+    ) -> tuple[TrashEntry, StoredSegment | str]:
+        result = await self._link(wanted, sizes, entry)
+        if isinstance(result, str):
+            number = self._entries.segment_id_of(entry).topic_id_partition.partition
+            result = (
+                f"offsets {entry.start_offset}-{entry.end_offset} of partition {number}: {result}"
+            )
+        return entry, result
+
+    async def _link(
+        self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
+    ) -> StoredSegment | str:
+        own_key = self._entries.key_of(entry)
+        try:
+            deleted = decode_manifest(await self._objects.get(own_key), own_key)
+        except RemoteResourceNotFoundError:
+            return "it has just been erased"
+        except CorruptSegmentError:
+            deleted = None
+        if deleted is None:
+            return "its manifest was missing or corrupt when it was deleted"
+        if not await self._has_data(deleted, sizes):
+            return "its data is not in the store"
+        manifest = _for_target(deleted, wanted)
+        target = self._keys.of(manifest.metadata).manifest.removeprefix(self._keys.prefix)
+        is_marked = await self._objects.create(entry.keys.manifest, encode_restored(target))
+        if not is_marked and (refusal := await self._take_over(entry, target)):
+            return refusal
+        # A whole purge may have passed between the read and the mark, but only of an entry that was nearly due.
+        is_late = entry.kept_until_ms < self._clock.now_ms() + _CLOCK_MARGIN_MS
+        if is_late and not await self._has_data(deleted, {}):
+            await self._objects.delete([entry.keys.manifest])
+            return "it has just been erased"
+        stored = await self._manifests.create(manifest)
+        if deleted.origin is not None:
+            await self._objects.put(
+                self._keys.of(deleted.data_metadata).manifest, encode_restored(target)
+            )
+        return stored.stored_segment()
+
+    async def _has_data(self, manifest: Manifest, sizes: dict[str, int]) -> bool:
+        for key, size_bytes in manifest.data_sizes(self._keys.of(manifest.data_metadata)).items():
+            if sizes.get(key) != size_bytes and await self._objects.size_bytes(key) != size_bytes:
+                return False
+        return True
+
+    async def _take_over(self, entry: TrashEntry, target: str) -> str | None:
+        """Accepts the mark of this restore, or of one that gave up before its manifest. Otherwise returns the obstacle."""
+        try:
+            found = await self._objects.get(entry.keys.manifest)
+        except RemoteResourceNotFoundError:
+            return "it has just been erased"
+        if (other := restored_as(found)) is None:
+            return "it is still being deleted, or is being erased"
+        if other == target:
+            return None
+        successor = keys_of_manifest(self._keys.prefix + other)
+        mark = encode_restored(target)
+        if not await self._entries.is_live_or_trashed(successor) and await self._objects.replace(
+            entry.keys.manifest, mark, found=found
+        ):
+            return None
+        return f"it was restored as {other.partition('/')[0]}"
+
+    async def _remove(self, entries: Collection[TrashEntry]) -> None:
+        """Removes the entries, and then the marks that guard no data."""
+        marks = [each.keys.manifest for each in entries if each.is_linked]
+        for keys in (list(map(self._entries.key_of, entries)), marks):
+            if keys and (failed := await self._deleter.delete(keys)):
+                raise next(iter(failed.values()))
+
+
+def _for_target(deleted: Manifest, wanted: Restoration) -> Manifest:
+    """Segment ids are never reused. The new one is derived from the old, so that a repeated restore writes the same manifest."""
+    old = deleted.metadata.segment_id
+    partition = TopicIdPartition(
+        wanted.target_topic_id, wanted.target_topic, old.topic_id_partition.partition
+    )
+    digest = hashlib.sha256(wanted.target_topic_id.raw + old.id.raw).digest()
+    # A cleared first bit keeps the id from starting with a dash, which tools would take for a flag.
+    new_id = KafkaUuid(bytes([digest[0] & 0x7F]) + digest[1:16])
+    return replace(
+        deleted,
+        metadata=replace(
+            deleted.metadata, segment_id=RemoteLogSegmentId(partition, new_id), custom_metadata=None
+        ),
+        origin=deleted.origin or old,
+        owner=wanted.owner,
+    )

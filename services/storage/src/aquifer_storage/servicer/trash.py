@@ -1,0 +1,109 @@
+"""gRPC servicer of SegmentTrashService."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import fields
+from typing import Final
+
+from aquifer.storage.v1 import segment_trash_service_pb2 as pb
+from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceServicer
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc import convert
+
+from aquifer_storage.domain.object_key import check_topic_name
+from aquifer_storage.domain.trash.data_keys import TrashKeys
+from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.purge import TrashPurge
+from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
+from aquifer_storage.domain.trash.totals import TrashedSegments, totals_of
+
+_PAGE: Final = 1000
+
+
+class SegmentTrashServicer(SegmentTrashServiceServicer):
+    """Serves the trash. `require_identity` raises unless the store may be changed."""
+
+    def __init__(
+        self,
+        entries: TrashEntries,
+        purge: TrashPurge,
+        restore: TrashRestore,
+        keys: TrashKeys,
+        require_identity: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._entries = entries
+        self._purge = purge
+        self._restore = restore
+        self._keys = keys
+        self._require_identity = require_identity
+
+    async def ListTrash(
+        self, request: pb.ListTrashRequest, context: object
+    ) -> AsyncIterator[pb.ListTrashResponse]:
+        if request.topic:
+            check_topic_name(request.topic)
+        page = pb.ListTrashResponse()
+        async for each in totals_of(self._entries, request.topic):
+            page.entries.append(_totals_to_pb(each))
+            if len(page.entries) == _PAGE:
+                yield page
+                page = pb.ListTrashResponse()
+        yield page
+
+    async def RestoreSegments(
+        self, request: pb.RestoreSegmentsRequest, context: object
+    ) -> AsyncIterator[pb.RestoreSegmentsResponse]:
+        check_topic_name(request.topic)
+        check_topic_name(request.target_topic)
+        wanted = Restoration(
+            topic=request.topic,
+            topic_id=convert.uuid_from_pb(request.topic_id, "topic_id"),
+            reasons=frozenset(request.reasons),
+            target_topic=request.target_topic,
+            target_topic_id=convert.uuid_from_pb(request.target_topic_id, "target_topic_id"),
+            owner=SegmentOwner(cluster_id=request.cluster_id, external=request.external),
+        )
+        if wanted.topic_id == wanted.target_topic_id or not request.cluster_id:
+            raise InvalidRequestError("give a cluster_id, and a target with an id of its own")
+        await self._require_identity()
+        async with aclosing(self._restore.restore(wanted)) as pages:
+            async for page in pages:
+                yield pb.RestoreSegmentsResponse(
+                    segments=(
+                        convert.stored_segment_to_pb(each)
+                        for each in page
+                        if not isinstance(each, str)
+                    ),
+                    failures=(each for each in page if isinstance(each, str)),
+                )
+
+    async def EmptyTrash(
+        self, request: pb.EmptyTrashRequest, context: object
+    ) -> pb.EmptyTrashResponse:
+        if request.topic:
+            check_topic_name(request.topic)
+        topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
+        if topic_id is None and not request.cluster_digest:
+            raise InvalidRequestError(
+                "clusters may share the trash; give cluster_digest or topic_id"
+            )
+        await self._require_identity()
+        segments, stored_bytes = await self._purge.erase(
+            each
+            async for each in self._entries.of_topic(request.topic, topic_id)
+            if request.cluster_digest in ("", each.cluster_digest)
+            and each.deleted_ms <= request.deleted_until_ms
+        )
+        return pb.EmptyTrashResponse(segments=segments, stored_bytes=stored_bytes)
+
+    async def RewrapTrash(
+        self, request: pb.RewrapTrashRequest, context: object
+    ) -> pb.RewrapTrashResponse:
+        await self._require_identity()
+        return pb.RewrapTrashResponse(rewrapped=await self._keys.rewrap(request.key_id))
+
+
+def _totals_to_pb(totals: TrashedSegments) -> pb.TrashedSegments:
+    values = {each.name: getattr(totals, each.name) for each in fields(totals)}
+    return pb.TrashedSegments(**values | {"partition": convert.tip_to_pb(totals.partition)})

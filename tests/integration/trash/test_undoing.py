@@ -1,0 +1,371 @@
+"""Deleted topics and segments return with their offsets, through the commands of docs/operate/trash.md."""
+
+import json
+import os
+import re
+import shutil
+from collections import namedtuple
+
+import pytest
+from aquifer_broker.log import trash_keeper
+from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
+from fixtures.broker.node import bootstrap
+from fixtures.clients.kafka_clients import in_thread
+from fixtures.polling import eventually
+from fixtures.stack.console import running_console
+from fixtures.stack.read_replica import EARLIEST, LATEST, Served
+from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
+
+KINDS = {
+    "classic": "",
+    "compacted": "--config cleanup.policy=compact",
+    "tiered": "--tiered",
+    "diskless": "--diskless",
+    "coordinated": "--diskless-mode coordinator",
+}
+TIERED = ("tiered", "diskless", "coordinated")
+REBUILD = "aquifer metadata rebuild --apply"
+
+
+class Cluster(ClusterWithCoordinator):
+    def side(self, topic):
+        return Served(bootstrap(next(iter(self.nodes.values()))), topic)
+
+    async def create(self, topic, options=None):
+        options = KINDS[topic] if options is None else options
+        await self.json(f"aquifer topics create {topic} {options} --config file.delete.delay.ms=0")
+
+    async def write(self, topic, count=10):
+        end = await self.side(topic).offset(LATEST)
+        for number in range(end, end + count, 5):
+            values = [b"%d" % each for each in range(number, number + 5)]
+            await self.produce(topic, values, key=b"%d" % number)
+
+    async def tier(self, topic):
+        """Writes ten records into a segment of their own."""
+        await self.write(topic)
+        [leader] = [
+            each
+            for node in self.nodes.values()
+            if (each := node.services.partitions.get(topic, 0)) and each.is_leader
+        ]
+        await self.nodes[leader.info.leader].services.partitions.catch_up([(topic, [0])])
+        end = await leader.log.roll_active()
+        await eventually(lambda: leader.log.highest_offset_in_remote_storage >= end - 1)
+
+    async def assert_serves(self, topic, offsets):
+        side = self.side(topic)
+        await side.until_offset(EARLIEST, offsets.start)
+        await side.until_offset(LATEST, offsets.stop)
+        # The first batch may begin below the log start.
+        assert (await side.values(offsets))[-len(offsets) :] == [b"%d" % each for each in offsets]
+
+    async def delete(self, topic):
+        await self.json(f"aquifer topics delete {topic} --yes")
+        for node in self.nodes.values():
+            await eventually(lambda node=node: not node.services.logs.find(topic, 0))
+
+    async def delete_records(self, topic, offset):
+        def work():
+            admin = AdminClient(self._client())
+            for each in admin.delete_records([TopicPartition(topic, 0, offset)]).values():
+                each.result(30)
+
+        await in_thread(work)
+
+    async def until_trashed(self, topic, offsets):
+        async def listed():
+            rows = (await self.json(f"aquifer trash list {topic}"))["segments"]
+            assert sum(each["offsets"] for each in rows) == offsets, rows
+            return [rows]
+
+        return (await eventually(listed, interval_s=0.2))[0]
+
+    async def committed(self, topic):
+        async with self.session() as session:
+            found = await session.metadata.fetch_offsets(group_id="billing")
+        return [each.offset for each in found.offsets if each.topic == topic]
+
+    def stored(self, topic):
+        return [each for each in self.store.glob(f"**/{topic}-*/*/*") if each.is_file()]
+
+    def on_disks(self, topic):
+        return list(self.root.glob(f"broker-*/{topic}-*"))
+
+
+@pytest.fixture
+async def cluster(tmp_path, metadata_dsn, monkeypatch):
+    """It has the default grace period."""
+    monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 0.2)
+    async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=None) as made:
+        await made.start(1)
+        yield made
+
+
+async def test_a_deleted_topic_of_each_kind_returns_whole_by_name(cluster):
+    for topic, options in KINDS.items():
+        await cluster.create(topic, f"{options} --partitions 3 --config retention.ms=30d")
+        await (cluster.tier if topic in TIERED else cluster.write)(topic)
+        await cluster.write(topic)
+        await cluster.side(topic).commit("billing", 17)
+    await cluster.delete_records("classic", 3)
+    before = await cluster.topics()
+    for topic in KINDS:
+        await cluster.delete(topic)
+    await cluster.stop(1)
+    await cluster.start(1)
+
+    listed = await cluster.json("aquifer trash list")
+    assert listed["grace_ms"] == 86_400_000
+    assert {each["topic"]: (each["partitions"], each["groups"]) for each in listed["topics"]} == (
+        dict.fromkeys(KINDS, (3, 1))
+    )
+    for topic in KINDS:
+        await cluster.json(f"aquifer trash restore {topic}")
+
+    after = await cluster.topics()
+    for topic in KINDS:
+        assert after[topic].topic_id == before[topic].topic_id
+        assert (after[topic].configs, len(after[topic].partitions)) == (before[topic].configs, 3)
+        await cluster.write(topic)
+        await cluster.assert_serves(topic, range(3 if topic == "classic" else 0, 30))
+        assert await cluster.committed(topic) == [17]
+    assert not (await cluster.json("aquifer trash list"))["topics"]
+    await cluster.until_errors()
+
+
+async def test_replicas_return_even_if_their_broker_was_down_or_has_lost_them(cluster):
+    await cluster.start(2, 3)
+    await cluster.create("lost", "--replication-factor 3")
+    await cluster.create("missed", "--replication-factor 3")
+    for topic in ("lost", "missed"):
+        await cluster.write(topic)
+    await cluster.stop(3)
+    for topic in ("lost", "missed"):
+        await cluster.delete(topic)
+    await cluster.start(3)
+    await cluster.stop(1, 2)
+    for path in (*cluster.log_dir(1).glob("*-stray"), *cluster.log_dir(2).glob("missed-*")):
+        shutil.rmtree(path)
+    await cluster.start(1, 2)
+
+    for topic in ("lost", "missed"):
+        await cluster.json(f"aquifer trash restore {topic}")
+        await cluster.assert_serves(topic, range(10))
+
+
+async def test_a_deleted_topic_is_found_by_name_and_can_replace_its_successor(cluster):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    topic_id = (await cluster.topics())["tiered"].topic_id
+    await cluster.delete("tiered")
+
+    for line in ("topics describe tiered", "why tiered"):
+        asked = await cluster.run(f"aquifer {line}")
+        assert topic_id in asked.err
+        assert "`aquifer trash restore tiered`" in asked.err
+    assert (await cluster.json("aquifer status"))["trash"]["deleted_topics"] == 1
+    for options in ("--partitions 0", "--config remote.storage.enable=false"):
+        await cluster.json(f"aquifer topics create tiered --topic-id={topic_id} {options}", 1)
+    await cluster.create("tiered", "")
+    await cluster.write("tiered", 5)
+    with pytest.raises(AlreadyExistsError, match="--replace"):
+        await cluster.json("aquifer trash restore tiered")
+    await cluster.json("aquifer trash restore tiered --replace --yes")
+    await cluster.assert_serves("tiered", range(10))
+
+    await cluster.delete("tiered")
+    with pytest.raises(InvalidRequestError, match="choose one with --topic-id"):
+        await cluster.json("aquifer trash restore tiered")
+    await cluster.json(f"aquifer topics create tiered --topic-id={topic_id}")
+    await cluster.assert_serves("tiered", range(10))
+
+
+@pytest.mark.parametrize("topic", TIERED)
+async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
+    await cluster.create(topic)
+    await cluster.tier(topic)
+    await cluster.stop(1)  # for a second leader epoch
+    await cluster.start(1)
+    await cluster.tier(topic)
+    await cluster.delete_records(topic, 20)
+    await cluster.until_trashed(topic, 20)
+    await cluster.tier(topic)
+    await cluster.write(topic)
+
+    typo = await cluster.run(f"aquifer topics alter {topic} --set retention.ms=30")
+
+    assert typo.code == 0
+    assert (
+        f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore`" in typo.err
+    )
+    rows = await cluster.until_trashed(topic, 40)
+    assert [(each["reason"], each["start_offset"], each["end_offset"]) for each in rows] == [
+        ("below_log_start", 0, 19),
+        ("retention_time", 20, 39),
+    ]
+    with pytest.raises(RemoteResourceNotFoundError) as refused:
+        await cluster.json(f"aquifer trash restore {topic}")
+    await cluster.follow(refused.value.message)
+    restored = f"{topic}-restored"
+    await cluster.assert_serves(restored, range(40))
+    assert not [each for each in cluster.stored(restored) if each.suffix != ".manifest"]
+    await cluster.json(f"aquifer scrub {restored}")
+    await cluster.until_errors()
+
+    await cluster.wait_for_manifest(lambda found: restored in json.dumps(found["topics"]))
+    await cluster.stop_all()
+    cluster.lose_disks(1)
+    await cluster.lose_database()
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+    await cluster.assert_serves(restored, range(40))
+
+    await cluster.delete(restored)
+    await cluster.json("aquifer trash empty --yes")
+    await eventually(lambda: not cluster.stored(restored) and not cluster.stored(topic))
+
+
+async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
+    await cluster.create("tiered")
+    for _ in range(3):
+        await cluster.tier("tiered")
+    await cluster.json("aquifer topics alter tiered --set local.retention.ms=1")
+    await eventually(
+        lambda: cluster.nodes[1].services.logs.find("tiered", 0).local_log_start_offset == 30
+    )
+    options = "--set remote.storage.enable=false --set remote.log.delete.on.disable=true"
+    left = await cluster.run(f"aquifer topics alter tiered {options}")
+    assert "This deletes all 30 records" in left.err
+    [row] = await cluster.until_trashed("tiered", 30)
+    assert row["reason"] == "tiering_disabled"
+    sorted(cluster.store.glob("tiered-*/0/*.log"))[1].unlink()
+
+    done = await cluster.json("aquifer trash restore tiered --as back", exit_code=1)
+
+    assert done["partitions"][0]["gaps"] == ["10-19"]
+    assert done["failures"] == ["offsets 10-19 of partition 0: its data is not in the store"]
+    values = await cluster.read("back", 20)
+    assert values == [b"%d" % each for each in (*range(10), *range(20, 30))]
+    await cluster.until_errors()
+
+
+async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):
+    for topic in ("tiered", "coordinated", "classic", "other"):
+        await cluster.create(topic, KINDS.get(topic, "--tiered"))
+        await (cluster.write if topic == "classic" else cluster.tier)(topic)
+        await cluster.side(topic).commit("billing", 7)
+        await cluster.delete(topic)
+    await cluster.wait_for_manifest(lambda found: len(found["deleted_topics"]) == 4)
+    await cluster.stop_all()
+    await cluster.lose_database()
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+    assert not await cluster.topics()
+
+    for topic in ("tiered", "coordinated", "classic"):
+        await cluster.json(f"aquifer trash restore {topic}")
+        await cluster.assert_serves(topic, range(10))
+        assert await cluster.committed(topic) == [7]
+    assert cluster.stored("other")
+    assert cluster.on_disks("other")
+    await cluster.json("aquifer trash empty other --yes")
+
+    await eventually(lambda: not cluster.stored("other") and not cluster.on_disks("other"))
+    with pytest.raises(RemoteResourceNotFoundError, match="the trash has nothing"):
+        await cluster.json("aquifer trash restore other")
+
+
+async def test_a_topic_can_opt_out_and_the_rest_shows_in_cost_and_console(cluster):
+    await cluster.create("final", "--tiered --config aquifer.trash.enable=false")
+    await cluster.create("tiered")
+    for topic in ("final", "tiered"):
+        await cluster.tier(topic)
+        await cluster.tier(topic)
+        await cluster.delete_records(topic, 10)
+    await eventually(lambda: len(list(cluster.store.glob("final-*/0/*.log"))) == 1)
+    await cluster.until_trashed("tiered", 10)
+    for topic in ("final", "tiered"):
+        await cluster.delete(topic)
+
+    await eventually(lambda: not cluster.stored("final") and not cluster.on_disks("final"))
+    [cost] = (await cluster.json("aquifer cost"))["trash"]
+    assert (cost["topic"], cost["segments"]) == ("tiered", 2)
+    assert cost["store_cost"] > 0
+    endpoints = {name: cluster.address(name) for name in ("metadata", "storage", "manager")}
+    async with running_console(endpoints) as visitor:
+        page = await visitor.until("/trash", "Deleted topics 1", "tiered below log start 1 10")
+    assert "final" not in page.text
+    assert (await cluster.run("aquifer trash empty")).code == 2
+
+
+async def test_a_terminal_is_asked_first(cluster):
+    await cluster.create("classic")
+    await cluster.write("classic")
+
+    async def typed(answer, line):
+        ours, theirs = os.openpty()
+        try:
+            os.write(ours, answer)
+            return await cluster.run(line, stdin=os.ttyname(theirs))
+        finally:
+            os.close(ours)
+            os.close(theirs)
+
+    refused = await typed(b"n\n", "aquifer topics alter classic --set retention.ms=30")
+    assert refused.code == 1
+    assert "This deletes all 10 records of classic now. That cannot be undone." in refused.err
+    assert "retention.ms" not in (await cluster.topics())["classic"].configs
+    harmless = await typed(b"n\n", "aquifer topics alter classic --set retention.ms=1h")
+    assert (harmless.code, harmless.err) == (0, "")
+    compacting = await typed(b"n\n", "aquifer topics alter classic --set cleanup.policy=compact")
+    assert "Compaction then deletes each of the 10 records" in compacting.err
+    deleted = await typed(b"y\n", "aquifer topics delete classic")
+    assert deleted.code == 0
+    assert re.search(r"all 10 records.*can bring them back for 1d", " ".join(deleted.err.split()))
+
+
+async def test_a_full_disk_gives_up_its_trash_and_a_restore_says_what_is_lost(cluster, monkeypatch):
+    await cluster.create("classic")
+    await cluster.write("classic")
+    await cluster.until_errors()
+    await cluster.delete("classic")
+    assert cluster.on_disks("classic")
+
+    usage = namedtuple("usage", "total free")(total=100, free=9)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+
+    await eventually(lambda: not cluster.on_disks("classic"))
+    await cluster.run("aquifer trash restore classic")
+    await cluster.until_errors("log_end_fell")
+
+
+async def test_a_topic_leaves_the_trash_when_its_time_is_up(tmp_path, metadata_dsn, monkeypatch):
+    monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 0.2)
+    async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=2) as cluster:
+        await cluster.start(1)
+        await cluster.create("tiered")
+        await cluster.tier("tiered")
+        await cluster.tier("tiered")
+        await cluster.delete_records("tiered", 10)
+        await eventually(lambda: len(list(cluster.store.glob("tiered-*/0/*.manifest"))) == 1)
+
+        await cluster.delete("tiered")
+
+        await eventually(lambda: not cluster.stored("tiered") and not cluster.on_disks("tiered"))
+
+
+async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_path, metadata_dsn):
+    """As after the loss of an upgraded cluster's database, which leaves one that looks new."""
+    marker = tmp_path / "store/_aquifer/store.json"
+    marker.parent.mkdir(parents=True)
+    marker.write_text('{"format_version": 1, "store_id": "old"}')
+
+    async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=None) as cluster:
+        await cluster.start(1)
+        trash = (await cluster.json("aquifer status"))["trash"]
+
+    assert trash["grace_ms"] == 0
+    assert "older than the trash" in trash["notice"]

@@ -1,0 +1,57 @@
+"""What the trash keeps, and for how long."""
+
+import re
+
+import pytest
+from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy, keep_ms, reason_of
+
+HOUR = 3_600_000
+DAY = 24 * HOUR
+POLICY = TrashPolicy(final_topics=re.compile("private\\..*"))
+COMPACTED = {"cleanup.policy": "compact,delete"}
+
+
+@pytest.mark.parametrize(
+    ("grace_ms", "by_default", "expected"),
+    [(None, True, DAY), (None, False, 0), (0, True, 0), (HOUR, False, HOUR)],
+)
+def test_only_a_new_cluster_has_a_trash_by_default(grace_ms, by_default, expected):
+    assert TrashPolicy(grace_ms=grace_ms).cluster_grace_ms(by_default=by_default) == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, DAY),
+        ({"reason": "RETENTION_TIME", "configs": {}}, DAY),
+        ({"reason": "replaced by AAAA", "configs": {}}, 0),
+        ({"is_failed_copy": True}, 0),
+        ({"is_released": True}, 0),
+        ({"topic": "private.users"}, 0),
+        ({"topic": "not.private.users"}, DAY),
+        ({"configs": {"aquifer.trash.enable": " False"}}, 0),
+        ({"configs": COMPACTED}, DAY),
+        ({"configs": COMPACTED, "uncompacted_for_ms": 7 * DAY - HOUR}, HOUR),
+        ({"configs": COMPACTED | {"max.compaction.lag.ms": str(HOUR)}}, HOUR),
+        ({"configs": COMPACTED | {"max.compaction.lag.ms": "1000"}, "uncompacted_for_ms": 5000}, 0),
+    ],
+)
+def test_how_long_a_segment_is_kept(fields, expected):
+    assert keep_ms(DeletedSegment(**{"topic": "t", **fields}), POLICY, DAY) == expected
+
+
+@pytest.mark.parametrize(
+    ("reason", "configs", "expected"),
+    [
+        ("", None, "apache_kafka"),
+        ("", {}, "unknown"),
+        (None, None, "unknown"),
+        ("PARTITION_DELETED", None, "partition_deleted"),
+        ("PARTITION_DELETED", {}, "tiering_disabled"),
+        ("scrub: loss accepted", {}, "scrub"),
+        ("rebuilt from the object store", {}, "rebuild"),
+        ("../any text", {}, "unknown"),
+    ],
+)
+def test_the_reason_that_is_listed(reason, configs, expected):
+    assert reason_of(DeletedSegment(topic="t", reason=reason, configs=configs)) == expected
