@@ -7,6 +7,7 @@ import time
 import uuid
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 
@@ -367,6 +368,29 @@ async def test_delete_records_reaches_every_copy_and_may_cut_a_batch(cluster, to
         assert [await offset(at, each) for each in (EARLIEST, 0, LATEST)] == [6, 6, 8]
     assert (await settled(partial(new.delete_records, -1))).low_watermark == 8
     assert await offset(home, EARLIEST) == 8
+
+
+async def test_delete_records_is_refused_unless_the_policy_deletes(topic):
+    home, guest = await topic.create()
+    await write(home, 2)
+    await topic.alter(**{"cleanup.policy": "compact"})
+    await eventually(lambda: topic.copy(topic.home).log.config.compact)
+    for at in (home, guest):
+        refused = await settled(partial(at.delete_records, 1))
+        assert refused.error_code is ErrorCode.policy_violation
+
+
+async def test_an_idle_copy_leaves_released_records_to_the_bucket_once_that_compacts_them(
+    topic, monkeypatch
+):
+    monkeypatch.setattr(upkeep.SegmentUpkeep, "_is_cached", lambda *_: True)
+    home, _ = await topic.create(segment_ms="300")
+    await write(home, 2)
+    log = topic.copy(topic.home).log
+    await eventually(lambda: log.journal_released_offset == 2)
+    assert log.local_log_start_offset == 0
+    log.update_config(replace(log.config, cleanup_policy=frozenset({"compact"})))
+    assert log.local_log_start_offset == 2
 
 
 async def test_delete_records_is_not_answered_before_the_journal_has_it(topic, monkeypatch):

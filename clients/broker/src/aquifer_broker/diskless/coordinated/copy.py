@@ -120,9 +120,7 @@ class Copy:
             if bounds.released_offset > bounds.log_start_offset:
                 log.update_highest_offset_in_remote_storage(bounds.released_offset - 1)
             log.journal_released_offset = bounds.released_offset
-        if log.config.compact:
-            # A reader must not find a value here, and then miss its tombstone in the bucket.
-            log.serve_remotely_below(bounds.released_offset)
+        log.hide_compactable()
         is_complete = own_end == end_offset and not self._is_doubted
         self._version = version if is_complete else -1
         if not is_complete or partition.joined_epoch == bounds.leader_epoch:

@@ -12,6 +12,7 @@ from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
+from aquifer_broker.log.base import Log
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -105,13 +106,11 @@ class DeleteRecordsHandler:
         log, remote = hosted.log, self._services.remote
         if remote is None or not hosted.serves_consumers:
             return ErrorCode.not_leader_or_follower
-        if offset == _TO_HIGH_WATERMARK:
-            offset = log.high_watermark
-        if not 0 <= offset <= log.high_watermark:
-            return ErrorCode.offset_out_of_range
-        await self._services.logs.declare_starts([(hosted.topic_id_partition, offset)])
+        if isinstance(start := _new_start(log, offset), ErrorCode):
+            return start
+        await self._services.logs.declare_starts([(hosted.topic_id_partition, start)])
         try:
-            await log.increase_log_start_offset(offset, reason="DeleteRecords")
+            await log.increase_log_start_offset(start, reason="DeleteRecords")
         except UnavailableError:
             return ErrorCode.request_timed_out
         if hosted.is_leader:
@@ -140,14 +139,9 @@ class DeleteRecordsHandler:
         hosted = self._services.partitions.leader(topic, partition)
         if isinstance(hosted, ErrorCode):
             return hosted
-        log = hosted.log
-        if log.config.compact and not log.config.delete:
-            return ErrorCode.policy_violation
-        if offset == _TO_HIGH_WATERMARK:
-            offset = log.high_watermark
-        if offset < 0 or offset > log.high_watermark:
-            return ErrorCode.offset_out_of_range
-        return _Deletion(hosted, hosted.leader_epoch, offset)
+        if isinstance(start := _new_start(hosted.log, offset), ErrorCode):
+            return start
+        return _Deletion(hosted, hosted.leader_epoch, start)
 
     async def _delete(self, deletion: _Deletion) -> _Deletion | ErrorCode:
         try:
@@ -174,6 +168,15 @@ class DeleteRecordsHandler:
             if remote is not None and log.tiering_enabled:
                 remote.log_start_raised(log, epoch)
         return deletion
+
+
+def _new_start(log: Log, offset: int) -> int | ErrorCode:
+    """The log start offset that a request asks for, after Kafka's checks."""
+    if log.config.compact and not log.config.delete:
+        return ErrorCode.policy_violation
+    if offset == _TO_HIGH_WATERMARK:
+        return log.high_watermark
+    return offset if 0 <= offset <= log.high_watermark else ErrorCode.offset_out_of_range
 
 
 async def _deletion_result(

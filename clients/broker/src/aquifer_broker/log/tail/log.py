@@ -131,6 +131,15 @@ class Tail(Log):
         finally:
             self.waiters.wake()
 
+    def update_config(self, config: LogConfig) -> None:
+        super().update_config(config)
+        self.hide_compactable()
+
+    def hide_compactable(self) -> None:
+        """Leaves to the bucket all records that may be compacted there. A reader must not find a value here, and then miss its tombstone."""
+        if self.config.compact:
+            self.serve_remotely_below(self.journal_released_offset)
+
     def close(self) -> None:
         """Ends its use on this broker."""
         self._is_online = False
