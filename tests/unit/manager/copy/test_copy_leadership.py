@@ -10,6 +10,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.partition_role import PartitionRole
 from aquifer_core.segment import (
     CopyResult,
     RemoteLogSegmentMetadata,
@@ -166,3 +167,30 @@ async def test_nothing_is_copied_for_non_leader(world: TaskWorld) -> None:
     log.leader = True
     await world.copy()
     assert await world.finished() == [(0, 99)]
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_copying_starts_over_when_tiering_was_off_within_a_leader_epoch(
+    world: TaskWorld, is_announced: bool
+) -> None:
+    """A follower that has died keeps the partition registered throughout."""
+    log = world.leading()
+    role = PartitionRole(
+        topic_id_partition=TIP,
+        is_leader=False,
+        leader_epoch=0,
+        config=world.registry.require(TIP).config,
+    )
+    world.registry.follow(2, [role])
+    world.roll(log, 2)
+    await world.copy()
+
+    # Metadata knows nothing of a partition whose tiering was enabled again.
+    world.metadata._partitions.clear()
+    log.highest_remote_offset = -1
+    if is_announced:
+        world.registry.stop(1, [TIP])
+        world.announce(0)
+    await world.copy()
+
+    assert await world.finished() == [(0, 99), (100, 199)]

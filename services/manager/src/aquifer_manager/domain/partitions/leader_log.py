@@ -87,7 +87,7 @@ class LeaderLogs:
         work = assignment.work
         log: LogDescription | None = None
         async with work.beginning:
-            if not work.announced or work.copied_offset is None:
+            if is_first := not work.announced or work.copied_offset is None:
                 log = await self._begin(assignment, max_segments)
         copied = -1 if work.copied_offset is None else work.copied_offset
         if log is None or copied >= 0:
@@ -95,6 +95,10 @@ class LeaderLogs:
                 assignment, segments_from_offset=copied + 1, max_segments=max_segments
             )
         if log.highest_remote_offset < copied:
+            if not is_first and await self._highest_remote_offset(assignment, log) < copied:
+                # The remote data was deleted meanwhile, and the broker must not take it for present.
+                work.forget_remote_state()
+                return await self.prepare(assignment, max_segments=max_segments)
             await self.report_highest_offset(assignment, copied)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
@@ -113,15 +117,19 @@ class LeaderLogs:
     ) -> LogDescription:
         """Handles a broker whose highest remote offset is ahead, as after copies by another manager."""
         work = assignment.work
-        summary = await self._summaries.summary(assignment.topic_id_partition)
-        highest = await find_highest_remote_offset(self._metadata, log, summary)
-        _same_epoch(assignment)
+        highest = await self._highest_remote_offset(assignment, log)
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
         work.copied_offset = highest
         return await self.describe(
             assignment, segments_from_offset=highest + 1, max_segments=max_segments
         )
+
+    async def _highest_remote_offset(self, assignment: Assignment, log: LogDescription) -> int:
+        summary = await self._summaries.summary(assignment.topic_id_partition)
+        highest = await find_highest_remote_offset(self._metadata, log, summary)
+        _same_epoch(assignment)
+        return highest
 
     async def report_highest_offset(
         self, assignment: Assignment, highest_remote_offset: int

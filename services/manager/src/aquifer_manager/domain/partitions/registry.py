@@ -142,6 +142,8 @@ class Registry:
         changed = set(self._by_topic_id.get(topic_id, ()))
         for tip in changed:
             self._partitions[tip].config = config
+            if not config.remote_storage_enable:
+                self._partitions[tip].work.forget_remote_state()
         return changed
 
     def stop(self, broker_id: int, partitions: Iterable[TopicIdPartition]) -> set[TopicIdPartition]:
@@ -263,6 +265,7 @@ class Registry:
         led = partition.leader_broker_id == broker_id
         if led:
             partition.leader_broker_id = None
+            partition.work.forget_remote_state()
         followed = partition.followers.pop(broker_id, None) is not None
         if partition.leader_broker_id is None and not partition.followers:
             del self._partitions[tip]

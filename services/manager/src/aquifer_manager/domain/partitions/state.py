@@ -116,11 +116,16 @@ class PartitionWork:
         """Clears the state of another leader epoch, and any fence. Copies in progress stay."""
         self.idle_plan = None
         if leader_epoch != self.leader_epoch:
-            self.announced = False
-            self.copied_offset = None
-            self.recorded_log_start = -1
+            self.forget_remote_state()
         self.leader_epoch = leader_epoch
         self.fenced = False
+
+    def forget_remote_state(self) -> None:
+        """Has the next task ask metadata again. The remote data can be deleted within a leader epoch, by switching tiering off."""
+        self.announced = False
+        self.copied_offset = None
+        self.recorded_log_start = -1
+        self.idle_plan = self.rewrite_wait = None
 
     @property
     def highest_remote_offset(self) -> int:
