@@ -1,8 +1,10 @@
 """The configs and the phases of a topic's conversion."""
 
+import gzip
 from dataclasses import replace
 
 import pytest
+from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     CONVERSION_FEATURE,
@@ -12,11 +14,11 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.config.conversion import CONVERSION, Conversion, Phase, Wait, conversion_of
 from aquifer_core.config.declared import configs_to_store, declared_configs
-from aquifer_core.config.topic import diskless_mode
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.config.topic import check_topic_configs, diskless_mode
+from aquifer_core.errors import CorruptDataError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import NO_LOG
-from aquifer_metadata.domain.conversion.admission import check_convertible
+from aquifer_metadata.domain.conversion.admission import check_convertible, check_copies_redundant
 from aquifer_metadata.domain.conversion.pending import finding
 from aquifer_metadata.domain.conversion.phases import limit_ms, next_phase, rest_ms
 from aquifer_metadata.domain.conversion.ports import Report, Situation
@@ -181,3 +183,41 @@ def test_a_hopeless_conversion_holds_producers_up_rarely():
 def test_only_a_conversion_without_progress_is_a_finding(now, cause):
     found = finding(now)
     assert found is None if cause is None else cause in found.cause
+
+
+def compacted(now, **configs):
+    configs |= {"cleanup.policy": "compact", CONVERSION: str(now.conversion)}
+    whole = {number: replace(each, has_whole_log=True) for number, each in now.reports.items()}
+    return replace(now, topic=replace(TOPIC, configs=configs), reports=whole)
+
+
+@pytest.mark.parametrize("change", [{"has_whole_log": False}, {"leader_epoch": 4}])
+def test_cancelling_is_neither_proposed_nor_allowed_if_it_may_delete_an_only_copy(change):
+    now = compacted(situation(Phase.WAITING, failures=6))
+    check_copies_redundant(now, {0, 1})
+    assert "--unset diskless.mode" in finding(now).remedy
+
+    now = replace(now, reports=now.reports | {1: replace(now.reports[1], **change)})
+    check_copies_redundant(now, {0})
+    with pytest.raises(InvalidConfigurationError, match="segments of partition 1"):
+        check_copies_redundant(now, {0, 1})
+    assert "--unset" not in finding(now).remedy
+
+
+def test_no_refusal_proposes_to_delete_the_segments_of_a_compacted_topic():
+    before = {"cleanup.policy": "compact", "remote.storage.enable": "true"}
+    for change in (COORDINATED, {"segment.ms": "1"}):
+        with pytest.raises(InvalidConfigurationError, match=r"retention\.ms=-1") as refused:
+            check_topic_configs(configs_to_store(before | change, before, change), before=before)
+        assert "remote.storage.enable" not in refused.value.message
+
+
+def test_a_hand_over_is_read_back_unless_it_is_damaged():
+    hand_over = HandOver(
+        version=7, topic_id=TOPIC.topic_id, topic="t", configs={}, logs=[SealedLog(1, 5, 3, 9)]
+    )
+    data = hand_over.encode()
+    assert HandOver.decode(data) == hand_over
+    for damaged in (b"", data[:-1], data[:-5] + b"x" + data[-4:], gzip.compress(b"[]")):
+        with pytest.raises(CorruptDataError):
+            HandOver.decode(damaged)

@@ -6,7 +6,7 @@ import json
 import pytest
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.config.topic import may_have_placeholders
+from aquifer_core.config.topic import is_converting_compacted, may_have_placeholders
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.recovery.manifest import decode, encode
@@ -192,3 +192,24 @@ def test_a_truncated_or_altered_manifest_is_detected():
         for damaged in (altered, data[:position]):
             with pytest.raises(CorruptDataError):
                 decode(damaged)
+
+
+@pytest.mark.parametrize(
+    ("reports", "is_needed"),
+    [
+        ([on_disk(1, epoch=2), on_disk(2)], False),
+        ([on_disk(1, epoch=2)], True),
+        ([on_disk(1, epoch=2), on_disk(2, empty=True)], True),
+        ([on_disk(1, epoch=2), on_disk(2, start_offset=5)], True),
+        ([on_disk(1), on_disk(2)], True),
+    ],
+)
+def test_a_compacted_topic_keeps_its_segments_unless_every_replica_has_their_records(
+    reports, is_needed
+):
+    restored = [known((1, 2), configs={"cleanup.policy": "compact"})]
+    [evidence] = select_topics(restored, reports, [remote(leader_epoch=2)], ())
+    [topic] = recovered_topics([evidence], (1, 2))
+    assert evidence.has_needless_copies != is_needed
+    assert is_converting_compacted(topic.configs) == is_needed
+    assert ("remote.storage.enable" in topic.configs) == is_needed

@@ -2,19 +2,28 @@
 
 import asyncio
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 
 import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
+from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
 from aquifer_core.config.conversion import Phase, conversion_of
 from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_metadata.domain.conversion import pending, phases
+from aquifer_storage.domain.hand_overs import HandOvers
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka import admin as kafka_admin
 from fixtures.apache_kafka.differential import Probe
 from fixtures.broker.logs import client_batch
-from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, consume, create_topic, in_thread
+from fixtures.clients.kafka_clients import (
+    CLIENT_DEADLINE_S,
+    consume,
+    create_topic,
+    in_thread,
+    poll_messages,
+)
 from fixtures.conversion import COORDINATED, hold_phase
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -396,6 +405,34 @@ class Table:
             )
         )
 
+    async def until_tiered(self):
+        query = "SELECT 1 FROM conversion_report WHERE waits_for = '' AND target_offset > 0"
+        await eventually(partial(self.cluster.sql, query))
+
+    def objects(self):
+        """The records of the stored segments, in the order of their offsets."""
+        manifests = self.cluster.root.glob("store/t-*/**/*.manifest")
+        return sorted(each.with_suffix(".log") for each in manifests)
+
+    def is_stored(self, text):
+        return any(text in each.read_bytes() for each in self.objects())
+
+    async def values(self, last):
+        """Writes a value for the key `last`, and returns the table that a new consumer has once it gets there."""
+        await self.write(last=last)
+
+        def work():
+            settings = {"bootstrap.servers": self.cluster.bootstrap, "group.id": "values"}
+            found = {}
+            with closing(Consumer(settings | {"log_level": 0})) as consumer:
+                consumer.assign([TopicPartition("t", 0, OFFSET_BEGINNING)])
+                while "last" not in found:
+                    [message] = poll_messages(consumer, 1)
+                    found[message.key().decode()] = message.value()
+            return {key: value for key, value in found.items() if value}
+
+        return await in_thread(work)
+
     async def read(self, count):
         found = await in_thread(
             partial(consume, self.cluster.bootstrap, "t", count, group=str(count))
@@ -417,7 +454,10 @@ async def table(cluster):
     return Table(cluster)
 
 
-async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(cluster, table):
+@pytest.mark.parametrize("policy", ["compact", "delete"])
+async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(
+    cluster, table, policy
+):
     first, second = table.leader, 3 - table.leader
     await table.write(erased=b"0", kept=b"1")
     await table.write(erased=None, kept=b"3")
@@ -425,34 +465,91 @@ async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(clu
     for _ in range(2):
         await table.compact(second)
     await table.write(late=b"4")
+    await alter(cluster, "t", {"cleanup.policy": policy})
     with hold_phase(Phase.TIERING):
         await alter(cluster, "t", COORDINATED)
-        await table.until_waits("compaction")
-        assert await cluster.sql("SELECT 1 FROM remote_log_segment") == []
-        await table.compact(first)
-        await table.until_waits("")
+        await table.until_tiered()
+        assert table.is_stored(b"erased")
         await cluster.stop(first)
-        await table.until_waits("compaction")
-        await table.compact(second)
+        await eventually(lambda: not table.is_stored(b"erased"))
         await table.write(late=None)
         assert not await table.log(second).compact(CleanerSettings())
     await until_coordinated(cluster)
     await cluster.replace_brokers(3)
 
-    async def is_compacted():
-        return await cluster.sql(
-            "SELECT 1 FROM remote_log_segment WHERE rewrite ->> 'compacted_below' = '6'"
-        )
+    assert await table.values(last=b"6") == {"kept": b"3", "last": b"6"}
 
-    await eventually(is_compacted)
-    await table.write(new=b"6")
-    values = {}
-    async with asyncio.timeout(CLIENT_DEADLINE_S):
-        for count in range(2, 6):
-            values = {key: value for _, key, value in await table.read(count)}
-            if "new" in values:
-                break
-    assert {key: value for key, value in values.items() if value} == {"kept": b"3", "new": b"6"}
+
+async def test_a_conversion_copies_again_what_the_store_has_lost(cluster, table):
+    for name in "abc":
+        await table.write(**{name: b"x"})
+    with hold_phase(Phase.DRAINING):
+        await alter(cluster, "t", COORDINATED)
+        await until_phase(cluster, Phase.DRAINING)
+        for each in table.objects()[:2]:
+            each.unlink()
+    await until_coordinated(cluster)
+    await cluster.replace_brokers(3)
+
+    assert await table.read(3) == [(0, "a", b"x"), (1, "b", b"x"), (2, "c", b"x")]
+    assert len(list(cluster.root.glob("store/t-*/**/*.manifest"))) == len(table.objects())
+
+
+async def test_a_conversion_waits_for_records_that_only_the_store_had(cluster, command):
+    await create(cluster, remote_storage_enable="true", local_retention_ms="1")
+    table = Table(cluster)
+    for name in "ab":
+        await table.write(**{name: b"x"})
+
+    async def is_only_remote():
+        await table.log(table.leader).apply_local_retention()
+        return table.log(table.leader).local_log_start_offset == 2
+
+    await eventually(is_only_remote)
+    lost = table.objects()[0]
+    aside = lost.rename(cluster.root / "aside")
+    await alter(cluster, "t", COORDINATED)
+    await table.until_waits("lost")
+    [step] = (await command.json("why", "t"))["conversion"]["pending"]
+    assert "neither the bucket nor the leader has offset 0" in step["text"]
+
+    aside.rename(lost)
+    await until_coordinated(cluster)
+    assert await table.read(2) == [(0, "a", b"x"), (1, "b", b"x")]
+
+
+async def test_no_replica_goes_before_the_store_has_the_hand_over(cluster, table, monkeypatch):
+    async def refuse(*_):
+        raise RemoteStorageUnavailableError("the store is down")
+
+    await table.write(a=b"0")
+    with monkeypatch.context() as patch:
+        patch.setattr(HandOvers, "put", refuse)
+        await alter(cluster, "t", COORDINATED)
+        await table.until_waits("hand-over")
+        assert not is_coordinated(await cluster.stored_configs("t"))
+    await until_coordinated(cluster)
+
+    [stored] = cluster.root.glob("store/_aquifer/conversions/*/*")
+    assert HandOver.decode(stored.read_bytes()).logs == [SealedLog(0, 0, 0, 1)]
+
+
+async def test_a_compacted_log_that_is_only_in_the_bucket_is_converted_and_not_cancelled(
+    cluster, table
+):
+    await table.write(a=b"0", b=b"1")
+    with hold_phase(Phase.TIERING):
+        await alter(cluster, "t", COORDINATED)
+        await table.until_tiered()
+        await cluster.replace_brokers(1, 2)
+        assert await table.read(2) == [(0, "a", b"0"), (1, "b", b"1")]
+        await eventually(
+            partial(cluster.sql, "SELECT 1 FROM conversion_report WHERE whole_log_epoch IS NULL")
+        )
+        with pytest.raises(KafkaException, match="would delete the segments of partition 0"):
+            await alter(cluster, "t", {"diskless.mode": None})
+    await until_coordinated(cluster)
+    assert await table.values(last=b"2") == {"a": b"0", "b": b"1", "last": b"2"}
 
 
 async def test_a_compacted_topic_is_as_before_once_its_conversion_is_cancelled(cluster, table):
@@ -462,19 +559,25 @@ async def test_a_compacted_topic_is_as_before_once_its_conversion_is_cancelled(c
     await table.write(a=b"2", b=b"3")
     with hold_phase(Phase.TIERING):
         await alter(cluster, "t", COORDINATED | {"local.retention.ms": "1"})
-        await table.until_waits("compaction")
-        await table.compact(table.leader)
-        await table.until_waits("")
+        await table.until_tiered()
         assert await table.log(table.leader).apply_local_retention() == 0
-        assert await table.read(3) == [(1, "gone", None), (2, "a", b"2"), (3, "b", b"3")]
+        assert [offset for offset, *_ in await table.read(4)] == [0, 1, 2, 3]
         with pytest.raises(KafkaException, match="cannot start or stop compaction"):
             await alter(cluster, "t", {"cleanup.policy": "delete"})
         await alter(cluster, "t", dict.fromkeys(["diskless.mode", "local.retention.ms"]))
     assert await cluster.stored_configs("t") == before
-    await eventually(lambda: not list(cluster.root.glob("store/t-*/**/*.log")))
+    await eventually(lambda: not list(cluster.root.glob("store/t-*/**/*.manifest")))
     await table.write(b=b"4")
     await table.compact(table.leader)
     assert await table.read(2) == [(2, "a", b"2"), (4, "b", b"4")]
+
+    async def ask_again():
+        await alter(cluster, "t", COORDINATED)
+        return True
+
+    await eventually(ask_again)
+    await until_coordinated(cluster)
+    assert await table.values(last=b"5") == {"a": b"2", "b": b"4", "last": b"5"}
 
 
 async def test_what_cannot_be_converted_is_refused_with_the_reason(cluster, command):

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
+from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
 from aquifer_core.journal.logs import wal_namespace
@@ -32,6 +33,8 @@ class ClusterRestore:
     Attributes:
         written_ms: When the manifest was written; None if there is no readable one.
         corrupt: Sequence numbers of newer manifests that could not be read.
+        hand_overs: Those of conversions that the store has.
+        damage: Describes the ones that could not be read.
         ownership: Of each topic id that has segments in the store.
         read_only: The storage service is, so this is a rehearsal.
     """
@@ -41,6 +44,8 @@ class ClusterRestore:
     data: bytes = b""
     written_ms: int | None = None
     corrupt: list[int] = field(default_factory=list)
+    hand_overs: list[HandOver] = field(default_factory=list)
+    damage: list[str] = field(default_factory=list)
     ownership: dict[str, Ownership] = field(default_factory=dict)
     read_only: bool = False
     _later_pages: list[recovery_pb2.RestoreClusterResponse] = field(
@@ -126,6 +131,8 @@ class ClusterRestore:
             yield self.options
             for part in split_manifest(self.data):
                 yield recovery_pb2.RestoreClusterRequest(data=part)
+            for each in self.hand_overs:
+                yield recovery_pb2.RestoreClusterRequest(hand_over=each.encode())
 
         return await metadata.restore_cluster(requests(), max(metadata.timeout_s, _MIN_TIMEOUT_S))
 
@@ -192,8 +199,10 @@ async def plan_own_restore(
         )
     stored = by_partition(holdings.segments)
     restore.read_only = listing.read_only
+    if restore.result.cluster_id in listing.hand_over_cluster_ids:
+        await _read_hand_overs(storage, restore)
     restore.options.restores_journal = (
-        bool(restore.result.known_logs)
+        bool(restore.result.known_logs or restore.damage)
         or restore.result.cluster_id in listing.journal_cluster_ids
         or await _has_coordinated_files(storage, restore.result.cluster_id)
     )
@@ -214,6 +223,16 @@ async def plan_own_restore(
     restore.options.segment_brokers.extend(sorted(copiers))
     await restore.run(metadata, dry_run=True)
     return restore
+
+
+async def _read_hand_overs(storage: Storage, restore: ClusterRestore) -> None:
+    get = storage.get_hand_overs.within(_MIN_TIMEOUT_S)
+    async with get.open(cluster_id=restore.result.cluster_id) as stored:
+        async for each in stored:
+            try:
+                restore.hand_overs.append(HandOver.decode(each.data))
+            except CorruptDataError as error:
+                restore.damage.append(f"{each.key}: {error.message}")
 
 
 async def _has_coordinated_files(storage: Storage, cluster_id: str) -> bool:

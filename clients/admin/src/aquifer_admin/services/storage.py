@@ -26,6 +26,9 @@ class Storage(Peer):
         self.get_manifest = Stream(
             self, cluster_manifest.GetManifest, cluster_manifest_pb2.GetManifestRequest
         )
+        self.get_hand_overs = Stream(
+            self, cluster_manifest.GetHandOvers, cluster_manifest_pb2.GetHandOversRequest
+        )
         self.await_cluster_stopped = Unary(
             self,
             cluster_manifest.AwaitClusterStopped,

@@ -4,6 +4,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 
+from aquifer_client import RemoteRoleConfig
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
@@ -16,7 +17,7 @@ from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.app.same_cluster import require_same_cluster
-from aquifer_broker.cluster.conversion_client import ConversionClient
+from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
@@ -34,6 +35,7 @@ from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.replica import Replica
 from aquifer_broker.tiering.conversion import Conversions
+from aquifer_broker.tiering.copy.verification import VerificationPorts
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
@@ -91,11 +93,16 @@ class RemoteStorage:
             view,
             base.partitions,
             client=ConversionClient(await _connect_metadata(running, base), node_id),
-            metadata=self.tiering.metadata,
+            hand_overs=await _connect_hand_overs(running, base),
+            ports=VerificationPorts(
+                metadata=self.tiering.metadata,
+                storage=self.tiering.storage,
+                manager=self.tiering.manager,
+            ),
             announce=self.tiering.announce_rolled,
             clock=base.clock,
         )
-        await running.enter_async_context(conversions.loop)
+        await running.enter_async_context(conversions)
         storage = Need(
             lambda: store.is_troubled or coordinated_store.is_troubled,
             partial(
@@ -147,6 +154,16 @@ async def _connect_coordinator(
     )
     assert store is not None
     return await running.enter_async_context(client), PatientStore(store)
+
+
+async def _connect_hand_overs(running: AsyncExitStack, base: Foundation) -> HandOverClient:
+    """To the storage service that has the WAL files, in any zone."""
+    cluster_id = base.view.cluster_id or ""
+    zone = ",".join(base.config.read(DisklessSettings).storage_endpoints)
+    properties = wal_store_properties(base.config, cluster_id)
+    role = RemoteRoleConfig.parse(properties | {"endpoints": properties.get("endpoints") or zone})
+    channel = connect(role.endpoints, settings=role.client_settings())
+    return HandOverClient(await running.enter_async_context(channel), cluster_id)
 
 
 async def start_remote_storage(

@@ -1,4 +1,4 @@
-"""gRPC client of `ConversionService`."""
+"""Takes a leader's progress to `ConversionService`, and its hand-overs to the storage service."""
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
@@ -6,14 +6,18 @@ from typing import Final
 
 from aquifer.metadata.v1 import conversion_service_pb2 as pb
 from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceStub
+from aquifer.storage.v1.cluster_manifest_service_pb2 import PutHandOverRequest
+from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
+from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.config.conversion import Conversion, Wait
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import StoredLog
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_upload
+from aquifer_rpc.client.calls import call_unary, call_upload
 from aquifer_rpc.journal_convert import logs_to_pb
 
 _DEADLINE_S: Final = 10.0
+_HAND_OVER_S: Final = 5.0
 _REPORTS_A_CALL: Final = 500
 
 
@@ -27,6 +31,7 @@ class Progress:
     waits_for: Wait
     tiered_offset: int
     target_offset: int
+    has_whole_log: bool = False
     log: StoredLog | None = field(default=None, compare=False)
 
 
@@ -51,6 +56,21 @@ class ConversionClient:
             yield pb.ReportConversionsRequest(broker_id=self._broker_id, log=piece)
 
 
+class HandOverClient:
+    """Stores the hand-overs of one cluster."""
+
+    def __init__(self, storage: Channel, cluster_id: str) -> None:
+        self._stub = ClusterManifestServiceStub(storage)
+        self._cluster_id = cluster_id
+
+    async def put(self, hand_over: HandOver) -> None:
+        """Idempotent."""
+        request = PutHandOverRequest(
+            cluster_id=self._cluster_id, version=hand_over.version, data=hand_over.encode()
+        )
+        await call_unary(self._stub.PutHandOver, request, deadline_s=_HAND_OVER_S, retry=False)
+
+
 def _to_pb(progress: Progress) -> pb.ConversionReport:
     return pb.ConversionReport(
         key=progress.key,
@@ -59,4 +79,5 @@ def _to_pb(progress: Progress) -> pb.ConversionReport:
         waits_for=progress.waits_for,
         tiered_offset=progress.tiered_offset,
         target_offset=progress.target_offset,
+        has_whole_log=progress.has_whole_log,
     )

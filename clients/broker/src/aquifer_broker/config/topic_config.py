@@ -6,6 +6,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
+from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.declared import INTERNAL_KEYS
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.sizes import check_config_sizes
@@ -90,7 +91,8 @@ def effective_log_config(
     what the topic may be meant to keep: it pauses expiration instead. So does a default that is disputed,
     or that this broker does not share with the cluster, as before it registers.
     """
-    config, is_converting = defaults, is_converting_compacted(configs)
+    config, is_converting = defaults, conversion_of(configs) is not None
+    stays_classic = is_converting_compacted(configs)
     must_keep = any(
         (
             each.dispute
@@ -110,7 +112,9 @@ def effective_log_config(
             )
             must_keep |= key in _DECIDE_EXPIRATION
     if is_converting:
-        config = replace(config, diskless_enable=False, is_converting_compacted=True)
+        config = replace(config, is_converting=True)
+    if stays_classic:
+        config = replace(config, diskless_enable=False)
     elif config.remote_storage_enable and config.compact and "cleanup.policy" not in configs:
         logger.warning(
             "tiered_topic_not_compacted",

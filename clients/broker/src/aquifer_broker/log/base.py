@@ -129,11 +129,6 @@ class Log(ABC):
         """The live state of a producer; do not modify it."""
         return self._state.producers.get(producer_id)
 
-    @property
-    def awaits_last_round(self) -> bool:
-        """Whether no segment may be copied before the log has been compacted once more."""
-        return False
-
     def producers(self) -> Sequence[ProducerEntry]:
         """The live state of all producers; do not modify it."""
         return list(self._state.producers.entries())

@@ -52,7 +52,7 @@ class LogConfig:
     remote_log_delete_on_disable: bool = False
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
-    is_converting_compacted: bool = False
+    is_converting: bool = False
 
     @property
     def compact(self) -> bool:
@@ -75,10 +75,15 @@ class LogConfig:
         return self.diskless_mode == "coordinator"
 
     @property
+    def is_converting_compacted(self) -> bool:
+        """Whether the topic is compacted and being converted. Its replicas keep their whole logs meanwhile."""
+        return self.is_converting and self.compact
+
+    @property
     def tiered(self) -> bool:
         """Whether the topic is tiered; a compacted one only if it is coordinated, or becoming so."""
         return self.remote_storage_enable and (
-            self.is_coordinated or self.is_converting_compacted or not self.compact
+            self.is_coordinated or self.is_converting or not self.compact
         )
 
     @property

@@ -420,13 +420,9 @@ class PartitionLog(Log):
         return await self._compactor.compact(settings)
 
     @property
-    def awaits_last_round(self) -> bool:
-        return self._compactor.awaits_last_round
-
-    def request_last_round(self, offset: int) -> None:
-        """Has a leader's log compacted up to a roll, once in a conversion."""
-        if self._compactor.last_round_until is None:
-            self._compactor.last_round_until = offset
+    def may_be_compacted(self) -> bool:
+        """Whether compaction may have removed records that another replica has, under the present policy or an earlier one."""
+        return self.config.compact or self._state.cleaned.first_dirty_offset > 0
 
     async def flush(self) -> None:
         """fsync up to the end offset; moves the recovery point."""
@@ -451,8 +447,6 @@ class PartitionLog(Log):
         if state.config.tiered and not config.tiered:
             state.log_start_offset = state.local_log_start_offset
             state.highest_offset_in_remote_storage = -1
-        if not config.is_converting_compacted:
-            self._compactor.last_round_until = None
         state.config = config
         state.segments.active.update_config(config)
 

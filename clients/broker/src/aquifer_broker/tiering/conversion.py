@@ -1,11 +1,13 @@
-"""A leader's part in converting a topic to a coordinated one: it rolls, has the log tiered, and reports."""
+"""A leader's part in converting a topic to a coordinated one: it rolls, has the log tiered and verified, stores its bounds, and reports."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Self
 
 import structlog
+from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
 from aquifer_core.config.conversion import Conversion, Phase, Wait, conversion_of
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import TimestampType
@@ -14,25 +16,29 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import log_key
 from aquifer_core.journal.store import StoredLog
-from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.ports import Clock
 from aquifer_core.producers.entry import ProducerEntry
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.cluster.conversion_client import ConversionClient, Progress
+from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient, Progress
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.base import Log
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.tiering.copy.verification import Verification, VerificationPorts
 
 logger = structlog.get_logger(__name__)
 
 _IDLE_S: Final = 60.0
 _POLL_S: Final = 0.05
 _POLL_S_PER_PARTITION: Final = 0.0005
-_LOOKUP_S: Final = 5.0
 _RETRY_S: Final = 0.5
 _REPEAT_S: Final = 30.0
 _AT_ONCE: Final = 16
+# The segments that a broker looks up once more in each phase. Producers wait for those of the last.
+_REPEATED_LOOKUPS: Final = 512
+_WORKING: Final = (Phase.TIERING, Phase.SEALED)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -40,22 +46,31 @@ class _Task:
     """What one partition has to do in one phase and leader epoch.
 
     Attributes:
+        verification: Shared by the phases from one rest to the next.
         target_offset: Where the log was rolled.
         is_announced: The manager has been told that it can copy up to there.
+        verifying: Ends when the store is known to have the log up to there.
         repeat_s: When to report again without news, in case a late request has overwritten the last report.
     """
 
     replica: Replica
     conversion: Conversion
     leader_epoch: int
+    verification: Verification
     target_offset: int | None = None
     is_announced: bool = False
+    verifying: asyncio.Task[None] | None = None
     reported: Progress | None = None
     repeat_s: float = 0.0
 
+    def stop_verifying(self) -> None:
+        if self.verifying is not None:
+            self.verifying.cancel()
+        self.verifying = None
+
 
 class Conversions:
-    """Follows the phases in the view. It keeps nothing that a successor needs. The owner enters `loop`."""
+    """Follows the phases in the view while its context is open. It keeps nothing that a successor needs."""
 
     def __init__(
         self,
@@ -63,7 +78,8 @@ class Conversions:
         partitions: HostedPartitions,
         *,
         client: ConversionClient,
-        metadata: RemoteLogMetadataManager,
+        hand_overs: HandOverClient,
+        ports: VerificationPorts,
         announce: Callable[[TopicIdPartition], None],
         clock: Clock,
     ) -> None:
@@ -71,15 +87,27 @@ class Conversions:
         self._view = view
         self._partitions = partitions
         self._client = client
-        self._metadata = metadata
+        self._hand_overs = hand_overs
+        self._ports = ports
         self._announce = announce
         self._clock = clock
         self._topic_ids: set[KafkaUuid] = {
             each.topic_id for each in view.topics.values() if conversion_of(each.configs)
         }
         self._tasks: dict[TopicIdPartition, _Task] = {}
+        self._background = BackgroundTasks()
         self.loop = SupervisedLoop("conversions", self._run, interval_s=_IDLE_S, backoff_max_s=1.0)
         view.on_change(self._view_changed)
+
+    async def __aenter__(self) -> Self:
+        await self.loop.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await self.loop.__aexit__(None, None, None)
+        finally:
+            await self._background.close()
 
     def _view_changed(self, change: ClusterChange) -> None:
         self._topic_ids.update(
@@ -89,19 +117,24 @@ class Conversions:
             self.loop.wake()
 
     async def _run(self) -> None:
+        before = self._tasks
         self._tasks = {each.replica.topic_id_partition: each for each in self._due_tasks()}
+        for where, task in before.items():
+            if self._tasks.get(where) is not task:
+                task.stop_verifying()
         tasks, now_s = list(self._tasks.values()), self._clock.monotonic_s()
         for task in tasks:
             if now_s >= task.repeat_s:
                 task.reported, task.repeat_s = None, now_s + _REPEAT_S
-        news: list[tuple[_Task, Progress]] = []
+        news: dict[TopicIdPartition, Progress] = {}
         for start in range(0, len(tasks), _AT_ONCE):
             some = tasks[start : start + _AT_ONCE]
             results = zip(some, await asyncio.gather(*map(self._attempt, some)), strict=True)
-            news += [(task, progress) for task, progress in results if progress]
-        await self._client.report([progress for _, progress in news])
-        for task, progress in news:
-            task.reported = replace(progress, log=None)
+            news |= {task.replica.topic_id_partition: each for task, each in results if each}
+        await self._hand_over(news)
+        await self._client.report(list(news.values()))
+        for where, progress in news.items():
+            self._tasks[where].reported = replace(progress, log=None)
         if self._topic_ids:
             await asyncio.sleep(_POLL_S + len(tasks) * _POLL_S_PER_PARTITION)
             self.loop.wake()
@@ -112,16 +145,29 @@ class Conversions:
             if topic is None or (conversion := conversion_of(topic.configs)) is None:
                 self._topic_ids.remove(topic_id)
                 continue
-            for info in (
-                topic.partitions if conversion.phase in (Phase.TIERING, Phase.SEALED) else ()
-            ):
+            for info in topic.partitions:
                 replica = self._partitions.leader(topic.name, info.partition, info.leader_epoch)
                 if isinstance(replica, Replica):
-                    new = _Task(
-                        replica=replica, conversion=conversion, leader_epoch=info.leader_epoch
-                    )
-                    known = self._tasks.get(replica.topic_id_partition)
-                    yield known if known and self._is_current(known) else new
+                    yield self._task_of(replica, conversion, info.leader_epoch)
+
+    def _task_of(self, replica: Replica, conversion: Conversion, leader_epoch: int) -> _Task:
+        known = self._tasks.get(replica.topic_id_partition)
+        if known and (known.replica is not replica or known.leader_epoch != leader_epoch):
+            known = None
+        if known and known.conversion == conversion:
+            return known
+        # What was seen before a rest, or in a conversion that was cancelled, does not count.
+        begins = conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
+        if known is None or begins:
+            verification = Verification(replica.log, leader_epoch, self._ports)
+        else:
+            verification = known.verification
+        return _Task(
+            replica=replica,
+            conversion=conversion,
+            leader_epoch=leader_epoch,
+            verification=verification,
+        )
 
     def _is_current(self, task: _Task) -> bool:
         topic = self._view.topic_by_id(task.replica.topic_id_partition.topic_id)
@@ -130,6 +176,10 @@ class Conversions:
 
     async def _attempt(self, task: _Task) -> Progress | None:
         """What is new. A partition that fails must not hold up those of other topics."""
+        if not task.replica.log.config.is_converting:
+            return None  # The log gets its config later than the view, and may still be compacted.
+        if task.conversion.phase not in _WORKING:
+            return _at_rest(task)
         try:
             progress = await self._advance(task)
             is_final = task.conversion.phase is Phase.SEALED and not progress.waits_for
@@ -143,44 +193,44 @@ class Conversions:
         return progress if progress != task.reported and self._is_current(task) else None
 
     async def _advance(self, task: _Task) -> Progress:
-        log, where = task.replica.log, task.replica.topic_id_partition
+        log = task.replica.log
         is_sealed = task.conversion.phase is Phase.SEALED
         # A sealed log may still get the marker of a transaction that began at the last moment.
         if task.target_offset is None or (is_sealed and task.target_offset < log.log_end_offset):
+            task.stop_verifying()
             task.target_offset, task.is_announced = await log.roll_active(), False
         target = log.log_end_offset if is_sealed else task.target_offset
         tiered = min(max(log.log_start_offset, log.highest_offset_in_remote_storage + 1), target)
-        if log.awaits_last_round:
-            log.request_last_round(target)
         if log.high_watermark < target:
-            waits_for = Wait.REPLICAS
-        elif log.last_stable_offset < target:
-            waits_for = Wait.TRANSACTIONS
-        elif log.awaits_last_round:
-            waits_for = Wait.COMPACTION
-        else:
-            waits_for = Wait.TIERING if tiered < target else Wait.NOTHING
-        if waits_for is Wait.TIERING and not task.is_announced:
-            # At the roll the segment may not have been stable, and the manager's next turn is far off.
-            task.is_announced = True
-            self._announce(where)
-        return Progress(
-            key=log_key(where.topic_id, where.partition),
-            conversion=task.conversion,
-            leader_epoch=task.leader_epoch,
-            waits_for=waits_for,
-            tiered_offset=tiered,
-            target_offset=target,
-        )
+            return _progress(task, Wait.REPLICAS, tiered, target)
+        if log.last_stable_offset < target:
+            return _progress(task, Wait.TRANSACTIONS, tiered, target)
+        if tiered < target:
+            if not task.is_announced:
+                # At the roll the segment may not have been stable, and the manager's next turn is far off.
+                task.is_announced = True
+                self._announce(task.replica.topic_id_partition)
+            return _progress(task, Wait.TIERING, tiered, target)
+        return self._verified(task, target)
+
+    def _verified(self, task: _Task, target: int) -> Progress:
+        """The verification runs beside the loop, because a repair can take long."""
+        verification = task.verification
+        if task.verifying is None:
+            work = verification.run(target, most_repeated=_REPEATED_LOOKUPS // len(self._tasks))
+            task.verifying = self._background.start(work)
+        elif task.verifying.done():
+            if task.verifying.exception() is None:
+                return _progress(task, Wait.NOTHING, target, target)
+            task.verifying = None
+        waits_for = Wait.LOST if verification.is_lost else Wait.VERIFICATION
+        return _progress(task, waits_for, verification.offset, target)
 
     async def _with_log(self, log: Log, done: Progress) -> Progress:
-        """Adds the state that the journal continues, after looking up the segment that copies will start from."""
-        start, end, epoch = log.log_start_offset, done.target_offset, -1
-        if start < end:
-            last = log.last_record_epoch
-            if last is None or not await self._is_remote(log, last, end - 1):
-                return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
-            epoch = last
+        """Adds the state that the journal continues."""
+        start, end = log.log_start_offset, done.target_offset
+        if (epoch := log.last_record_epoch if start < end else -1) is None:
+            return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
         is_stamped = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
         producers = await asyncio.to_thread(
             _snapshot, log.producers(), None if is_stamped else self._clock.now_ms()
@@ -188,14 +238,59 @@ class Conversions:
         bounds = Bounds(done.leader_epoch, start, end, epoch)
         return replace(done, log=StoredLog(done.key, bounds, end, producers))
 
-    async def _is_remote(self, log: Log, epoch: int, offset: int) -> bool:
-        if log.losses.gap_at(offset) is not None:
-            return True
-        async with asyncio.timeout(_LOOKUP_S):
-            where = log.topic_id_partition
-            return (
-                await self._metadata.remote_log_segment_metadata(where, epoch, offset) is not None
-            )
+    async def _hand_over(self, news: dict[TopicIdPartition, Progress]) -> None:
+        """Stores the bounds of the logs that are done. Where that fails, the report says so instead."""
+        done: defaultdict[KafkaUuid, dict[TopicIdPartition, SealedLog]] = defaultdict(dict)
+        for where, each in news.items():
+            if each.log is not None:
+                start, end = each.log.bounds.log_start_offset, each.log.end_offset
+                done[where.topic_id][where] = SealedLog(
+                    where.partition, each.leader_epoch, start, end
+                )
+        stored = await asyncio.gather(*(self._store(key, logs) for key, logs in done.items()))
+        for logs, is_stored in zip(done.values(), stored, strict=True):
+            for where in () if is_stored else logs:
+                news[where] = replace(news[where], waits_for=Wait.HAND_OVER, log=None)
+
+    async def _store(self, topic_id: KafkaUuid, logs: dict[TopicIdPartition, SealedLog]) -> bool:
+        topic = self._view.topic_by_id(topic_id)
+        if topic is None or not all(self._is_current(self._tasks[each]) for each in logs):
+            return False
+        hand_over = HandOver(
+            version=self._view.version,
+            topic_id=topic_id,
+            topic=topic.name,
+            configs=topic.configs,
+            logs=list(logs.values()),
+        )
+        try:
+            await self._hand_overs.put(hand_over)
+        except AquiferError as error:
+            logger.warning("hand_over_not_stored", topic=topic.name, error=repr(error))
+            await asyncio.sleep(_RETRY_S)
+            return False
+        return True
+
+
+def _at_rest(task: _Task) -> Progress | None:
+    """A compacted topic's conversion can be cancelled only while its leaders say that they have their whole logs."""
+    if not task.replica.log.config.compact:
+        return None
+    progress = _progress(task, Wait.NOTHING, 0, 0)
+    return progress if progress != task.reported else None
+
+
+def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: int) -> Progress:
+    log, where = task.replica.log, task.replica.topic_id_partition
+    return Progress(
+        key=log_key(where.topic_id, where.partition),
+        conversion=task.conversion,
+        leader_epoch=task.leader_epoch,
+        waits_for=waits_for,
+        tiered_offset=tiered_offset,
+        target_offset=target_offset,
+        has_whole_log=log.local_log_start_offset <= log.log_start_offset,
+    )
 
 
 def _snapshot(producers: Sequence[ProducerEntry], now_ms: int | None) -> bytes:

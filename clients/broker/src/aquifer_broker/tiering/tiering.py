@@ -58,6 +58,7 @@ class TieringComponents:
         backpressure: On remote reads; None if disabled.
     """
 
+    storage: RemoteStorageManager
     metadata: RemoteLogMetadataManager
     manager: ManagerClient
     broker_logs: BrokerLogs
@@ -144,7 +145,7 @@ class TieringComponents:
 
     async def _start(self, starting: AsyncExitStack) -> None:
         config = self._config
-        storage = self._storage_class()
+        storage = self.storage = self._storage_class()
         starting.push_async_callback(storage.close)
         await storage.configure(storage_properties(config, self._cluster_id))
         metadata = self.metadata = self._metadata_class()

@@ -32,7 +32,14 @@ class Wait(StrEnum):
     REPLICAS = "replicas"
     TRANSACTIONS = "transactions"
     COMPACTION = "compaction"
+    """Only brokers of release 0.4.0 compact a log before they upload it."""
     TIERING = "tiering"
+    VERIFICATION = "verification"
+    """The segments are being looked up in the store, or copied again."""
+    LOST = "lost"
+    """Neither the store nor the leader has some records."""
+    HAND_OVER = "hand-over"
+    """The store has not taken the log's bounds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -56,6 +56,7 @@ _UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _FREE_FORM_PREFIX: Final = "aquifer."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
 _THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
+_KEEP_ALL: Final = "cleanup.policy=delete, retention.ms=-1 and retention.bytes=-1"
 _REMOVED: Final = "No effect: removed in Kafka 4.0."
 
 _TABLE: Final = (
@@ -392,7 +393,7 @@ def is_compacted_remotely(configs: Mapping[str, str]) -> bool:
 
 
 def is_converting_compacted(configs: Mapping[str, str]) -> bool:
-    """Whether a compacted topic is being converted. It takes classic writes until the end, and its segments in the bucket are only copies."""
+    """Whether a compacted topic is being converted. It takes classic writes until the end, and its replicas keep their whole logs."""
     return conversion_of(configs) is not None and "compact" in configs.get("cleanup.policy", "")
 
 
@@ -460,7 +461,7 @@ def check_topic_configs(
     if may_have_placeholders(configs):
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
-        _check_tiered(values)
+        _check_tiered(values, was_tiered=is_true(before or {}, REMOTE_STORAGE_ENABLE))
     elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not (
         values.get("remote.log.delete.on.disable") or is_converting_compacted(before or {})
     ):
@@ -495,8 +496,8 @@ def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) ->
         remedy = "a tiered topic cannot start or stop compaction during a conversion; change the policy once that is complete"
         if "compact" in before.get("cleanup.policy", "") and not conversion_of(before):
             remedy = (
-                "the bucket has segments of an earlier conversion; first delete them with"
-                f" {REMOTE_STORAGE_ENABLE}=false and remote.log.delete.on.disable=true"
+                "the bucket has segments of an earlier conversion, which may be the only copy; first set"
+                f" {_KEEP_ALL}, then convert the topic, and restore those settings once that is complete"
             )
         raise refusal("cleanup.policy", configs.get("cleanup.policy", "delete"), remedy)
 
@@ -506,7 +507,7 @@ def _check_diskless(values: Mapping[str, Any]) -> None:
     if "compact" in (policy := values.get("cleanup.policy", ())):
         remedy = (
             f"{subject} can be compacted only with {DISKLESS_MODE}=coordinator and a cleanup.policy"
-            " of its own; set those, or cleanup.policy=delete"
+            " of its own; set those, or cleanup.policy=delete, under which retention deletes old records"
         )
         raise refusal("cleanup.policy", ",".join(sorted(policy)), remedy)
     for key, required, reason in (
@@ -518,12 +519,15 @@ def _check_diskless(values: Mapping[str, Any]) -> None:
             raise refusal(key, str(not required).lower(), f"{subject} {reason}; remove the setting")
 
 
-def _check_tiered(values: Mapping[str, Any]) -> None:
+def _check_tiered(values: Mapping[str, Any], *, was_tiered: bool) -> None:
     if "compact" in (policy := values.get("cleanup.policy", ())):
+        remedy = "set cleanup.policy=delete or leave remote.storage.enable off; with delete, retention removes old records"
+        if was_tiered:
+            remedy = f"to keep every record, use {_KEEP_ALL}; the topic can be compacted once it has {DISKLESS_MODE}=coordinator"
         raise refusal(
             "cleanup.policy",
             ",".join(sorted(policy)),
-            "compacted topics are not supported with remote storage; set cleanup.policy=delete or leave remote.storage.enable off",
+            f"compacted topics are not supported with remote storage; {remedy}",
         )
     for key in ("retention.ms", "retention.bytes"):
         local, total = values.get(f"local.{key}", _SAME_AS_TOTAL), values.get(key)

@@ -90,6 +90,9 @@ _SERVICES: Final = {
         "GetManifest": Rule(_OPERATOR, audited=True),
         "AwaitClusterStopped": Rule(_OPERATOR, audited=True),
         "ClaimCluster": Rule(_OPERATOR, audited=True),
+        "PutHandOver": Rule(_BROKER),
+        "GetHandOvers": Rule(_OPERATOR),
+        "DeleteHandOvers": Rule(_MANAGER, audited=True),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
@@ -275,6 +278,8 @@ _SERVICES: Final = {
         "PlanFetch": Rule(_BROKER | _OPERATOR | _REPLICA),
         "FindOffsetForTimestamp": Rule(_BROKER | _OPERATOR | _VIEWER | _REPLICA),
         "DeleteRecords": Rule(_BROKER, audited=True),
+        "CopySegmentAgain": Rule(_BROKER),
+        "DiscardSegment": Rule(_BROKER, audited=True),
         "DescribePartition": Rule(_ANY),
         "ListPartitions": Rule(_ANY | _REPLICA),
         "WatchPartitions": Rule(_ANY),

@@ -28,6 +28,7 @@ logger = structlog.get_logger(__name__)
 
 
 _MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
+_TIDY_INTERVAL_S: Final = 3600.0
 
 
 class ManifestWriter:
@@ -44,6 +45,7 @@ class ManifestWriter:
         self._interval_s = interval_s
         self._due_s = 0.0
         self._unsupported_until_s = 0.0
+        self._tidy_due_s = clock.monotonic_s() + _TIDY_INTERVAL_S
         self._exported_version = 0
         self._written: tuple[int, bytes] | None = None
 
@@ -83,9 +85,20 @@ class ManifestWriter:
         request = recovery_pb2.ExportManifestRequest(cluster_id=cluster_id, stored_sequence=stored)
         async with aclosing(call_stream(self._recovery.ExportManifest, request)) as responses:
             first, data = await join_manifest(responses)
-        if first is None or self._written == (stored, data):
+        if first is None:
             return
+        if self._written != (stored, data):
+            await self._put(cluster_id, first, data)
+        if first.settled_version and self._clock.monotonic_s() >= self._tidy_due_s:
+            self._tidy_due_s = self._clock.monotonic_s() + _TIDY_INTERVAL_S
+            obsolete = manifest_pb2.DeleteHandOversRequest(
+                cluster_id=cluster_id, until_version=first.settled_version
+            )
+            await call_unary(self._manifests.DeleteHandOvers, obsolete)
 
+    async def _put(
+        self, cluster_id: str, first: recovery_pb2.ExportManifestResponse, data: bytes
+    ) -> None:
         await self._await_mirror(cluster_id, first.journal_sequence)
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:

@@ -10,6 +10,7 @@ from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.backoff import Backoff
 
+from aquifer_manager.domain.copy.leader_repairs import LeaderRepairs
 from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
 from aquifer_manager.domain.copy.task import CopyTask
@@ -152,6 +153,14 @@ class PartsFactory:
             idle_partitions=self._idle_partitions,
             copy_limits=self._copy_limits,
             scrub=self._scrub(),
+            repairs=LeaderRepairs(
+                self._registry,
+                self._logs,
+                copies=self._copies,
+                deletion=self._deletion,
+                limits=self._copy_limits,
+                clock=self._clock,
+            ),
             observer=LogObserver(self._registry, self._brokers, clock=self._clock),
             explainer=Explainer(
                 self._registry,

@@ -12,6 +12,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
+from aquifer_manager.domain.copy.leader_repairs import LeaderRepairs
 from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation
@@ -46,6 +47,7 @@ class ManagerParts:
     idle_partitions: IdlePartitions
     copy_limits: CopyRateLimits
     scrub: ScrubTask
+    repairs: LeaderRepairs
     observer: LogObserver
     explainer: Explainer
     pauses: PausedTasks
@@ -66,6 +68,7 @@ class RemoteLogManager:
         self._expiration = parts.expiration
         self._copy_limits = parts.copy_limits
         self._scrub = parts.scrub
+        self.repairs = parts.repairs
         self._observer = parts.observer
         self._explainer = parts.explainer
         self._pauses = parts.pauses

@@ -153,6 +153,23 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self._manager.delete_records(messages.tip_of(request))
         return pb.DeleteRecordsResponse()
 
+    async def CopySegmentAgain(
+        self, request: pb.CopySegmentAgainRequest, context: Context
+    ) -> pb.CopySegmentAgainResponse:
+        del context
+        await self._manager.repairs.copy_again(
+            messages.tip_of(request), request.leader_epoch, request.base_offset
+        )
+        return pb.CopySegmentAgainResponse()
+
+    async def DiscardSegment(
+        self, request: pb.DiscardSegmentRequest, context: Context
+    ) -> pb.DiscardSegmentResponse:
+        del context
+        segment = convert.segment_metadata_from_pb(request.metadata)
+        await self._manager.repairs.discard(segment, request.leader_epoch)
+        return pb.DiscardSegmentResponse()
+
     async def DescribePartition(
         self, request: pb.DescribePartitionRequest, context: Context
     ) -> pb.DescribePartitionResponse:

@@ -8,6 +8,7 @@ from typing import Final
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
 from aquifer_core.bounds.services import LOCAL_LOGS_REPORT, REQUEST_ELEMENTS, check_topic_names
+from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.rounds import Head
@@ -43,18 +44,23 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ExportManifest(
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
-        sequence, data, journal_sequence = await self._store.export(
-            request.cluster_id, request.stored_sequence
-        )
-        for part in split_manifest(data):
-            yield pb.ExportManifestResponse(
-                sequence=sequence, data=part, journal_sequence=journal_sequence
-            )
+        export = await self._store.export(request.cluster_id, request.stored_sequence)
+        for part in split_manifest(export.data):
+            yield pb.ExportManifestResponse(**export._replace(data=part)._asdict())
 
     async def RestoreCluster(
         self, request_iterator: AsyncIterator[pb.RestoreClusterRequest], context: object
     ) -> pb.RestoreClusterResponse:
-        first, data = await join_manifest(request_iterator)
+        hand_overs: list[HandOver] = []
+
+        async def parts() -> AsyncIterator[pb.RestoreClusterRequest]:
+            async for each in request_iterator:
+                if each.hand_over:
+                    hand_overs.append(HandOver.decode(each.hand_over))
+                    REQUEST_ELEMENTS.check(len(hand_overs))
+                yield each
+
+        first, data = await join_manifest(parts())
         if first is None:
             raise InvalidRequestError("the request stream is empty; send the options first")
         options = RestoreOptions(
@@ -67,6 +73,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             owner_version=first.owner_version,
             caller_claims=first.caller_claims,
             restores_journal=first.restores_journal,
+            hand_overs=hand_overs,
             unproven_topic_ids=[
                 uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
             ],

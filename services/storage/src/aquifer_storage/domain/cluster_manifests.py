@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import AquiferError, InvalidRequestError
 
+from aquifer_storage.domain.hand_overs import HandOvers
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ownership.records import OwnerRecords
 from aquifer_storage.domain.ports import ObjectStore
@@ -36,6 +37,7 @@ class ClusterManifests:
         self._require_identity = require_identity
         self._objects = objects
         self.owners = OwnerRecords(objects, key_prefix)
+        self.hand_overs = HandOvers(objects, key_prefix, require_identity)
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}clusters/"
 
     async def put(self, cluster_id: str, sequence: int, data: bytes) -> None:

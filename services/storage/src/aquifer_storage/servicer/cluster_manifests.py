@@ -50,6 +50,9 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
             journal_cluster_ids=await self._mirrors.cluster_ids()
             if request.with_owners and self._mirrors
             else (),
+            hand_over_cluster_ids=await self._manifests.hand_overs.cluster_ids()
+            if request.with_owners
+            else (),
         )
 
     async def GetManifest(
@@ -71,3 +74,21 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
         """Records a cluster's new owner."""
         await self._takeover.claim(request.cluster_id, request.version)
         return pb.ClaimClusterResponse()
+
+    async def PutHandOver(
+        self, request: pb.PutHandOverRequest, context: object
+    ) -> pb.PutHandOverResponse:
+        await self._manifests.hand_overs.put(request.cluster_id, request.version, request.data)
+        return pb.PutHandOverResponse()
+
+    async def GetHandOvers(
+        self, request: pb.GetHandOversRequest, context: object
+    ) -> AsyncIterator[pb.GetHandOversResponse]:
+        async for key, data in self._manifests.hand_overs.read(request.cluster_id):
+            yield pb.GetHandOversResponse(key=key, data=data)
+
+    async def DeleteHandOvers(
+        self, request: pb.DeleteHandOversRequest, context: object
+    ) -> pb.DeleteHandOversResponse:
+        await self._manifests.hand_overs.delete(request.cluster_id, request.until_version)
+        return pb.DeleteHandOversResponse()

@@ -10,6 +10,7 @@ from functools import partial
 from itertools import chain, takewhile
 from typing import Final
 
+from aquifer_core.cluster_metadata._hand_over import latest_logs
 from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
@@ -143,6 +144,7 @@ class _Rebuild:
                 accepted=[gap_from_pb(gap).offsets for gap in each.accepted_gaps],
             )
         self._known = frozenset(self._logs)
+        self._handed_over: set[LogKey] = set()
         # One that is not coordinated in the manifest and appears in the journal has been converted since.
         self._restored = frozenset(ids)
         self._ignored = (
@@ -175,6 +177,7 @@ class _Rebuild:
         for start in range(0, len(recent), _AT_ONCE):
             await self._read_files(some := recent[start : start + _AT_ONCE])
             advance(len(some))
+        self._take_hand_overs()
         self._take_segments(segments)
         self._take_lacking(lacking)
         await self._name_topics()
@@ -253,6 +256,16 @@ class _Rebuild:
                     self._note(key, f"its section of WAL file {file.id} is corrupt")
                 for batch in iter_batches(section.placeholders):
                     self._spool.add_batch(key, batch, file.created_ms)
+
+    def _take_hand_overs(self) -> None:
+        """Gives the topics that were converted since the manifest the bounds with which their logs started in the journal."""
+        self._result.damage += self._restore.damage
+        converted = set(map(_topic_of, self._logs.keys() - self._known))
+        for where, log in latest_logs(self._restore.hand_overs).items():
+            if where.topic_id in converted:
+                self._names.setdefault(where.topic_id, where.topic)
+                self._handed_over.add(key := log_key(where.topic_id, where.partition))
+                self._raise_bounds(key, Bounds(log.leader_epoch, log.start_offset, log.end_offset))
 
     def _take_segments(self, segments: Sequence[Segment]) -> None:
         topic_ids = {str(_topic_of(key)) for key in self._logs}
@@ -338,7 +351,7 @@ class _Rebuild:
             for gap in self._gaps(key):
                 await self._fill(self._database, key, gap)
         tiered = self._tiered(key)
-        if key not in self._known and tiered.last is not None:
+        if key not in self._known and key not in self._handed_over and tiered.last is not None:
             # Nothing says where it began.
             stored = chain(self._segments[key], (each.metadata for each in self._lacking[key]))
             first = min(each.start_offset for each in stored)

@@ -60,9 +60,6 @@ class LogCompactor:
 
     A worker thread reads and writes through its own descriptors, without a lock. The log's lock is
     held only to swap a finished segment in, after checking that its sources are unchanged.
-
-    Attributes:
-        last_round_until: While the topic is being converted, the log is compacted only on request, up to this offset.
     """
 
     def __init__(
@@ -82,29 +79,18 @@ class LogCompactor:
         self._directory = state.directory
         self._task: asyncio.Task[object] | None = None
         self._throttle = TokenBucket(None)
-        self.last_round_until: int | None = None
-
-    @property
-    def awaits_last_round(self) -> bool:
-        """Whether a conversion must not upload this log yet, because it may have a value whose tombstone another replica has removed."""
-        until = self.last_round_until
-        return self._state.config.is_converting_compacted and (
-            until is None or self._first_dirty_offset() < until
-        )
 
     async def before_truncation(self, offset: int) -> None:
         """Aborts a round that reaches `offset` and lowers the checkpoint. The caller holds the lock."""
         state = self._state
         self._truncated_at = min(self._truncated_at, offset)
-        self.last_round_until = None
         if offset < state.cleaned.first_dirty_offset:
             state.cleaned = await on_disk(CleanerCheckpoint().save, state.directory)
 
     async def compact(self, settings: CleanerSettings) -> bool:
         """Runs a round if one is due; returns whether one completed. A failure is logged."""
         state = self._state
-        is_wanted = self.last_round_until is not None and self.awaits_last_round
-        if not self._enabled() or (state.config.is_converting_compacted and not is_wanted):
+        if not self._enabled():
             return False
         self._truncated_at, self._directory = LONG_MAX, state.directory
         self._task = asyncio.current_task()
@@ -133,11 +119,12 @@ class LogCompactor:
         return bool(segments)
 
     def _enabled(self) -> bool:
+        """A conversion needs the log to stay as it was when it was compared with the store."""
         config = self._state.config
         return (
             config.compact
             and self._guard.online
-            and not (config.aquifer_expiration_paused or self._corrupt)
+            and not (config.aquifer_expiration_paused or config.is_converting or self._corrupt)
         )
 
     def _is_valid(self) -> bool:
@@ -189,8 +176,6 @@ class LogCompactor:
             or any(self._is_overdue(each, now_ms) for each in dirty[:1])
             or state.cleaned.next_horizon_ms <= now_ms
         )
-        if state.config.is_converting_compacted:
-            due = bool(dirty)
         # After a restart the high watermark can be below the checkpoint for a while.
         return segments if due and bound >= state.cleaned.first_dirty_offset else []
 
@@ -204,8 +189,7 @@ class LogCompactor:
             with self._guard:
                 await flush_log(state, high_watermark)
         clock = self._resources().clock
-        # No horizon has passed at time 0. An earlier leader may have uploaded the values that tombstones erase.
-        now_ms = 0 if state.config.is_converting_compacted else expiry_time_ms(clock)
+        now_ms = expiry_time_ms(clock)
         batches = BatchFilter(
             end_offset=self._round_end,
             high_watermark=high_watermark,

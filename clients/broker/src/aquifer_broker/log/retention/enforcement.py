@@ -96,8 +96,17 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
 
 
 def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bool:
-    """Placeholders keep their WAL files until released, and detect resent commits until fenced."""
+    """Placeholders keep their WAL files until released, and detect resent commits until fenced.
+
+    A conversion needs what was once compacted, since another replica's copy of it may have values whose tombstones are gone here.
+    """
     if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
+        return False
+    if (
+        state.config.is_converting
+        and state.config.copied_to_remote
+        and state.log_start_offset < min(state.cleaned.first_dirty_offset, state.end_of(segment))
+    ):
         return False
     summary = state.segments.diskless.get(segment)
     return summary is None or (

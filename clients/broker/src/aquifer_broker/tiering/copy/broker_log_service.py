@@ -169,7 +169,7 @@ def _describe(
     log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()
     active = None
-    if query.max_segments > 0 and not log.awaits_last_round:
+    if query.max_segments > 0:
         active = log.usage.active_segment(diskless_segment_ms)
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
     return LogDescription(

@@ -15,6 +15,7 @@ from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert, wal_convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
     )
 
 _CALL_DEADLINE_S: Final = 5.0
+_DISCARD_DEADLINE_S: Final = 60.0
+# A segment of 1 GiB may have to pass a rate limit.
+_COPY_DEADLINE_S: Final = 3600.0
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full_name
 
 
@@ -181,6 +185,34 @@ class ManagerClient:
                 log_start_offset=log_start_offset,
             ),
             deadline_s=_CALL_DEADLINE_S,
+            retry=False,
+            affinity=self._affinity,
+        )
+
+    async def copy_again(
+        self, topic_id_partition: TopicIdPartition, leader_epoch: int, base_offset: int
+    ) -> None:
+        """Has a rolled segment copied under a new id, and waits for that."""
+        await call_unary(
+            self._stub.CopySegmentAgain,
+            pb.CopySegmentAgainRequest(
+                topic_id_partition=convert.tip_to_pb(topic_id_partition),
+                leader_epoch=leader_epoch,
+                base_offset=base_offset,
+            ),
+            deadline_s=_COPY_DEADLINE_S,
+            retry=False,
+            affinity=self._affinity,
+        )
+
+    async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
+        """Has a remote segment deleted, and waits for that. Idempotent."""
+        await call_unary(
+            self._stub.DiscardSegment,
+            pb.DiscardSegmentRequest(
+                metadata=convert.segment_metadata_to_pb(segment), leader_epoch=leader_epoch
+            ),
+            deadline_s=_DISCARD_DEADLINE_S,
             retry=False,
             affinity=self._affinity,
         )

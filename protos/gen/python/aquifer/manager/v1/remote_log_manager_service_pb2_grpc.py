@@ -87,6 +87,16 @@ class RemoteLogManagerServiceStub:
                 request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsResponse.FromString,
                 _registered_method=True)
+        self.CopySegmentAgain = channel.unary_unary(
+                '/aquifer.manager.v1.RemoteLogManagerService/CopySegmentAgain',
+                request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainRequest.SerializeToString,
+                response_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainResponse.FromString,
+                _registered_method=True)
+        self.DiscardSegment = channel.unary_unary(
+                '/aquifer.manager.v1.RemoteLogManagerService/DiscardSegment',
+                request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentRequest.SerializeToString,
+                response_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentResponse.FromString,
+                _registered_method=True)
         self.DescribePartition = channel.unary_unary(
                 '/aquifer.manager.v1.RemoteLogManagerService/DescribePartition',
                 request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionRequest.SerializeToString,
@@ -230,6 +240,27 @@ class RemoteLogManagerServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CopySegmentAgain(self, request, context):
+        """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the leader has no such rolled segment.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DiscardSegment(self, request, context):
+        """Deletes a segment whose offsets the calling leader has seen in other segments. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DescribePartition(self, request, context):
         """State of one partition's tasks.
 
@@ -350,6 +381,16 @@ def add_RemoteLogManagerServiceServicer_to_server(servicer, server):
                     servicer.DeleteRecords,
                     request_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsRequest.FromString,
                     response_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsResponse.SerializeToString,
+            ),
+            'CopySegmentAgain': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopySegmentAgain,
+                    request_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainRequest.FromString,
+                    response_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainResponse.SerializeToString,
+            ),
+            'DiscardSegment': grpc.unary_unary_rpc_method_handler(
+                    servicer.DiscardSegment,
+                    request_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentRequest.FromString,
+                    response_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentResponse.SerializeToString,
             ),
             'DescribePartition': grpc.unary_unary_rpc_method_handler(
                     servicer.DescribePartition,
@@ -638,6 +679,60 @@ class RemoteLogManagerService:
             '/aquifer.manager.v1.RemoteLogManagerService/DeleteRecords',
             aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsRequest.SerializeToString,
             aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DeleteRecordsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopySegmentAgain(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.manager.v1.RemoteLogManagerService/CopySegmentAgain',
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainRequest.SerializeToString,
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.CopySegmentAgainResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DiscardSegment(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.manager.v1.RemoteLogManagerService/DiscardSegment',
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentRequest.SerializeToString,
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DiscardSegmentResponse.FromString,
             options,
             channel_credentials,
             insecure,

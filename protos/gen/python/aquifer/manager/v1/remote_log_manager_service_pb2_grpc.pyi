@@ -100,6 +100,19 @@ class RemoteLogManagerServiceStub:
 
     Errors: only the common ones.
     """
+    CopySegmentAgain: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.CopySegmentAgainRequest, _remote_log_manager_service_pb2.CopySegmentAgainResponse]
+    """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the leader has no such rolled segment.
+    """
+    DiscardSegment: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DiscardSegmentRequest, _remote_log_manager_service_pb2.DiscardSegmentResponse]
+    """Deletes a segment whose offsets the calling leader has seen in other segments. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+    """
     DescribePartition: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribePartitionRequest, _remote_log_manager_service_pb2.DescribePartitionResponse]
     """State of one partition's tasks.
 
@@ -217,6 +230,19 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
     Errors: only the common ones.
+    """
+    CopySegmentAgain: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.CopySegmentAgainRequest, _remote_log_manager_service_pb2.CopySegmentAgainResponse]  # type: ignore[assignment]
+    """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+    * `NOT_FOUND` (SEGMENT_NOT_FOUND): the leader has no such rolled segment.
+    """
+    DiscardSegment: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DiscardSegmentRequest, _remote_log_manager_service_pb2.DiscardSegmentResponse]  # type: ignore[assignment]
+    """Deletes a segment whose offsets the calling leader has seen in other segments. Idempotent.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
     """
     DescribePartition: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribePartitionRequest, _remote_log_manager_service_pb2.DescribePartitionResponse]  # type: ignore[assignment]
     """State of one partition's tasks.
@@ -386,6 +412,31 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         """Reports a raised log start offset. Returns at once; remote segments below it are deleted asynchronously.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def CopySegmentAgain(
+        self,
+        request: _remote_log_manager_service_pb2.CopySegmentAgainRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_log_manager_service_pb2.CopySegmentAgainResponse, _abc.Awaitable[_remote_log_manager_service_pb2.CopySegmentAgainResponse]]:
+        """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
+        * `NOT_FOUND` (SEGMENT_NOT_FOUND): the leader has no such rolled segment.
+        """
+
+    @_abc_1.abstractmethod
+    def DiscardSegment(
+        self,
+        request: _remote_log_manager_service_pb2.DiscardSegmentRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_log_manager_service_pb2.DiscardSegmentResponse, _abc.Awaitable[_remote_log_manager_service_pb2.DiscardSegmentResponse]]:
+        """Deletes a segment whose offsets the calling leader has seen in other segments. Idempotent.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
         """
 
     @_abc_1.abstractmethod

@@ -118,22 +118,26 @@ class ExportManifestResponse(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     JOURNAL_SEQUENCE_FIELD_NUMBER: _builtins.int
+    SETTLED_VERSION_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Sequence number to store it under."""
     data: _builtins.bytes
     """The next bytes."""
     journal_sequence: _builtins.int
     """Store the manifest only once the journal's mirror has this round, which covers the markers behind its group offsets. 0: at once."""
+    settled_version: _builtins.int
+    """Once the manifest is stored, the hand-overs up to this version are obsolete. 0 while a topic is sealed."""
     def __init__(
         self,
         *,
         sequence: _builtins.int = ...,
         data: _builtins.bytes = ...,
         journal_sequence: _builtins.int = ...,
+        settled_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "journal_sequence", b"journal_sequence", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "journal_sequence", b"journal_sequence", "sequence", b"sequence", "settled_version", b"settled_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -141,7 +145,7 @@ Global___ExportManifestResponse: _TypeAlias = ExportManifestResponse  # noqa: Y0
 
 @_typing.final
 class RestoreClusterRequest(_message.Message):
-    """The first message holds the options; later messages hold the manifest, if there is one."""
+    """The first message holds the options; later messages hold the manifest, if there is one, and the hand-overs."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -157,6 +161,7 @@ class RestoreClusterRequest(_message.Message):
     CALLER_CLAIMS_FIELD_NUMBER: _builtins.int
     FIRST_TOPIC_FIELD_NUMBER: _builtins.int
     RESTORES_JOURNAL_FIELD_NUMBER: _builtins.int
+    HAND_OVER_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -177,6 +182,8 @@ class RestoreClusterRequest(_message.Message):
     """
     restores_journal: _builtins.bool
     """The caller continues with `RestoreJournal`. Until then no broker starts and no coordinator owns a shard."""
+    hand_over: _builtins.bytes
+    """One of the cluster's stored hand-overs."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -204,10 +211,11 @@ class RestoreClusterRequest(_message.Message):
         caller_claims: _builtins.bool = ...,
         first_topic: _builtins.int | None = ...,
         restores_journal: _builtins.bool = ...,
+        hand_over: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "first_topic", b"first_topic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "owner_version", b"owner_version", "restores_journal", b"restores_journal", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "hand_over", b"hand_over", "owner_version", b"owner_version", "restores_journal", b"restores_journal", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first_topic: _TypeAlias = _typing.Literal["first_topic"]  # noqa: Y015
     _WhichOneofArgType__first_topic: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic"]  # noqa: Y015

@@ -66,6 +66,7 @@ class ConversionReport(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     TIERED_OFFSET_FIELD_NUMBER: _builtins.int
     TARGET_OFFSET_FIELD_NUMBER: _builtins.int
+    HAS_WHOLE_LOG_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """The partition, as the key of its log."""
     conversion: _builtins.str
@@ -73,11 +74,13 @@ class ConversionReport(_message.Message):
     leader_epoch: _builtins.int
     """The epoch in which the broker leads."""
     waits_for: _builtins.str
-    """`replicas`, `transactions`, `compaction` or `tiering`; empty if the partition is done with the phase."""
+    """`replicas`, `transactions`, `compaction`, `tiering`, `verification`, `lost` or `hand-over`; empty if the partition is done with the phase."""
     tiered_offset: _builtins.int
     """Earlier records are tiered or deleted."""
     target_offset: _builtins.int
     """The phase needs the records before this offset tiered."""
+    has_whole_log: _builtins.bool
+    """The leader's disk has the log from its start, so that its segments in the store are only copies."""
     def __init__(
         self,
         *,
@@ -87,10 +90,11 @@ class ConversionReport(_message.Message):
         waits_for: _builtins.str = ...,
         tiered_offset: _builtins.int = ...,
         target_offset: _builtins.int = ...,
+        has_whole_log: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conversion", b"conversion", "key", b"key", "leader_epoch", b"leader_epoch", "target_offset", b"target_offset", "tiered_offset", b"tiered_offset", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conversion", b"conversion", "has_whole_log", b"has_whole_log", "key", b"key", "leader_epoch", b"leader_epoch", "target_offset", b"target_offset", "tiered_offset", b"tiered_offset", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -190,7 +194,7 @@ class PendingConversionStep(_message.Message):
     partition: _builtins.int
     """Unset if it concerns the whole topic."""
     reason: _builtins.str
-    """`brokers`, `coordinator`, `recovery`, `retry`, `leader`, `replicas`, `transactions`, `compaction` or `tiering`."""
+    """`brokers`, `coordinator`, `recovery`, `confirmation`, `retry`, `leader`, or a value of `ConversionReport.waits_for`."""
     text: _builtins.str
     """For people."""
     for_ms: _builtins.int

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n1aquifer/storage/v1/cluster_manifest_service.proto\x12\x12\x61quifer.storage.v1\"\\\n\x12PutManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\"\x15\n\x13PutManifestResponse\"+\n\x14ListManifestsRequest\x12\x13\n\x0bwith_owners\x18\x01 \x01(\x08\"K\n\x0eStoredManifest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x13\n\x0bmodified_ms\x18\x03 \x01(\x03\"\x99\x01\n\x15ListManifestsResponse\x12\x35\n\tmanifests\x18\x01 \x03(\x0b\x32\".aquifer.storage.v1.StoredManifest\x12\x19\n\x11owned_cluster_ids\x18\x02 \x03(\t\x12\x11\n\tread_only\x18\x03 \x01(\x08\x12\x1b\n\x13journal_cluster_ids\x18\x04 \x03(\t\":\n\x12GetManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\"#\n\x13GetManifestResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"0\n\x1a\x41waitClusterStoppedRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"4\n\x1b\x41waitClusterStoppedResponse\x12\x15\n\rowner_version\x18\x01 \x01(\x03\":\n\x13\x43laimClusterRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\"\x16\n\x14\x43laimClusterResponse2\x9d\x04\n\x16\x43lusterManifestService\x12`\n\x0bPutManifest\x12&.aquifer.storage.v1.PutManifestRequest\x1a\'.aquifer.storage.v1.PutManifestResponse(\x01\x12\x64\n\rListManifests\x12(.aquifer.storage.v1.ListManifestsRequest\x1a).aquifer.storage.v1.ListManifestsResponse\x12`\n\x0bGetManifest\x12&.aquifer.storage.v1.GetManifestRequest\x1a\'.aquifer.storage.v1.GetManifestResponse0\x01\x12v\n\x13\x41waitClusterStopped\x12..aquifer.storage.v1.AwaitClusterStoppedRequest\x1a/.aquifer.storage.v1.AwaitClusterStoppedResponse\x12\x61\n\x0c\x43laimCluster\x12\'.aquifer.storage.v1.ClaimClusterRequest\x1a(.aquifer.storage.v1.ClaimClusterResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n1aquifer/storage/v1/cluster_manifest_service.proto\x12\x12\x61quifer.storage.v1\"\\\n\x12PutManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\"\x15\n\x13PutManifestResponse\"+\n\x14ListManifestsRequest\x12\x13\n\x0bwith_owners\x18\x01 \x01(\x08\"K\n\x0eStoredManifest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x13\n\x0bmodified_ms\x18\x03 \x01(\x03\"\xb8\x01\n\x15ListManifestsResponse\x12\x35\n\tmanifests\x18\x01 \x03(\x0b\x32\".aquifer.storage.v1.StoredManifest\x12\x19\n\x11owned_cluster_ids\x18\x02 \x03(\t\x12\x11\n\tread_only\x18\x03 \x01(\x08\x12\x1b\n\x13journal_cluster_ids\x18\x04 \x03(\t\x12\x1d\n\x15hand_over_cluster_ids\x18\x05 \x03(\t\":\n\x12GetManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08sequence\x18\x02 \x01(\x03\"#\n\x13GetManifestResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"0\n\x1a\x41waitClusterStoppedRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"4\n\x1b\x41waitClusterStoppedResponse\x12\x15\n\rowner_version\x18\x01 \x01(\x03\":\n\x13\x43laimClusterRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\"\x16\n\x14\x43laimClusterResponse\"G\n\x12PutHandOverRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"\x15\n\x13PutHandOverResponse\")\n\x13GetHandOversRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"1\n\x14GetHandOversResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"C\n\x16\x44\x65leteHandOversRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x15\n\runtil_version\x18\x02 \x01(\x03\"\x19\n\x17\x44\x65leteHandOversResponse2\xce\x06\n\x16\x43lusterManifestService\x12`\n\x0bPutManifest\x12&.aquifer.storage.v1.PutManifestRequest\x1a\'.aquifer.storage.v1.PutManifestResponse(\x01\x12\x64\n\rListManifests\x12(.aquifer.storage.v1.ListManifestsRequest\x1a).aquifer.storage.v1.ListManifestsResponse\x12`\n\x0bGetManifest\x12&.aquifer.storage.v1.GetManifestRequest\x1a\'.aquifer.storage.v1.GetManifestResponse0\x01\x12v\n\x13\x41waitClusterStopped\x12..aquifer.storage.v1.AwaitClusterStoppedRequest\x1a/.aquifer.storage.v1.AwaitClusterStoppedResponse\x12\x61\n\x0c\x43laimCluster\x12\'.aquifer.storage.v1.ClaimClusterRequest\x1a(.aquifer.storage.v1.ClaimClusterResponse\x12^\n\x0bPutHandOver\x12&.aquifer.storage.v1.PutHandOverRequest\x1a\'.aquifer.storage.v1.PutHandOverResponse\x12\x63\n\x0cGetHandOvers\x12\'.aquifer.storage.v1.GetHandOversRequest\x1a(.aquifer.storage.v1.GetHandOversResponse0\x01\x12j\n\x0f\x44\x65leteHandOvers\x12*.aquifer.storage.v1.DeleteHandOversRequest\x1a+.aquifer.storage.v1.DeleteHandOversResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,19 +40,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STOREDMANIFEST']._serialized_start=235
   _globals['_STOREDMANIFEST']._serialized_end=310
   _globals['_LISTMANIFESTSRESPONSE']._serialized_start=313
-  _globals['_LISTMANIFESTSRESPONSE']._serialized_end=466
-  _globals['_GETMANIFESTREQUEST']._serialized_start=468
-  _globals['_GETMANIFESTREQUEST']._serialized_end=526
-  _globals['_GETMANIFESTRESPONSE']._serialized_start=528
-  _globals['_GETMANIFESTRESPONSE']._serialized_end=563
-  _globals['_AWAITCLUSTERSTOPPEDREQUEST']._serialized_start=565
-  _globals['_AWAITCLUSTERSTOPPEDREQUEST']._serialized_end=613
-  _globals['_AWAITCLUSTERSTOPPEDRESPONSE']._serialized_start=615
-  _globals['_AWAITCLUSTERSTOPPEDRESPONSE']._serialized_end=667
-  _globals['_CLAIMCLUSTERREQUEST']._serialized_start=669
-  _globals['_CLAIMCLUSTERREQUEST']._serialized_end=727
-  _globals['_CLAIMCLUSTERRESPONSE']._serialized_start=729
-  _globals['_CLAIMCLUSTERRESPONSE']._serialized_end=751
-  _globals['_CLUSTERMANIFESTSERVICE']._serialized_start=754
-  _globals['_CLUSTERMANIFESTSERVICE']._serialized_end=1295
+  _globals['_LISTMANIFESTSRESPONSE']._serialized_end=497
+  _globals['_GETMANIFESTREQUEST']._serialized_start=499
+  _globals['_GETMANIFESTREQUEST']._serialized_end=557
+  _globals['_GETMANIFESTRESPONSE']._serialized_start=559
+  _globals['_GETMANIFESTRESPONSE']._serialized_end=594
+  _globals['_AWAITCLUSTERSTOPPEDREQUEST']._serialized_start=596
+  _globals['_AWAITCLUSTERSTOPPEDREQUEST']._serialized_end=644
+  _globals['_AWAITCLUSTERSTOPPEDRESPONSE']._serialized_start=646
+  _globals['_AWAITCLUSTERSTOPPEDRESPONSE']._serialized_end=698
+  _globals['_CLAIMCLUSTERREQUEST']._serialized_start=700
+  _globals['_CLAIMCLUSTERREQUEST']._serialized_end=758
+  _globals['_CLAIMCLUSTERRESPONSE']._serialized_start=760
+  _globals['_CLAIMCLUSTERRESPONSE']._serialized_end=782
+  _globals['_PUTHANDOVERREQUEST']._serialized_start=784
+  _globals['_PUTHANDOVERREQUEST']._serialized_end=855
+  _globals['_PUTHANDOVERRESPONSE']._serialized_start=857
+  _globals['_PUTHANDOVERRESPONSE']._serialized_end=878
+  _globals['_GETHANDOVERSREQUEST']._serialized_start=880
+  _globals['_GETHANDOVERSREQUEST']._serialized_end=921
+  _globals['_GETHANDOVERSRESPONSE']._serialized_start=923
+  _globals['_GETHANDOVERSRESPONSE']._serialized_end=972
+  _globals['_DELETEHANDOVERSREQUEST']._serialized_start=974
+  _globals['_DELETEHANDOVERSREQUEST']._serialized_end=1041
+  _globals['_DELETEHANDOVERSRESPONSE']._serialized_start=1043
+  _globals['_DELETEHANDOVERSRESPONSE']._serialized_end=1068
+  _globals['_CLUSTERMANIFESTSERVICE']._serialized_start=1071
+  _globals['_CLUSTERMANIFESTSERVICE']._serialized_end=1917
 # @@protoc_insertion_point(module_scope)

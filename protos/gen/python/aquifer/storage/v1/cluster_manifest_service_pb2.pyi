@@ -131,6 +131,7 @@ class ListManifestsResponse(_message.Message):
     OWNED_CLUSTER_IDS_FIELD_NUMBER: _builtins.int
     READ_ONLY_FIELD_NUMBER: _builtins.int
     JOURNAL_CLUSTER_IDS_FIELD_NUMBER: _builtins.int
+    HAND_OVER_CLUSTER_IDS_FIELD_NUMBER: _builtins.int
     read_only: _builtins.bool
     """The storage service refuses every write."""
     @_builtins.property
@@ -145,6 +146,10 @@ class ListManifestsResponse(_message.Message):
     def journal_cluster_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With `with_owners`: clusters that have a mirror of their journal."""
 
+    @_builtins.property
+    def hand_over_cluster_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `with_owners`: clusters that have a hand-over."""
+
     def __init__(
         self,
         *,
@@ -152,10 +157,11 @@ class ListManifestsResponse(_message.Message):
         owned_cluster_ids: _abc.Iterable[_builtins.str] | None = ...,
         read_only: _builtins.bool = ...,
         journal_cluster_ids: _abc.Iterable[_builtins.str] | None = ...,
+        hand_over_cluster_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["journal_cluster_ids", b"journal_cluster_ids", "manifests", b"manifests", "owned_cluster_ids", b"owned_cluster_ids", "read_only", b"read_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hand_over_cluster_ids", b"hand_over_cluster_ids", "journal_cluster_ids", b"journal_cluster_ids", "manifests", b"manifests", "owned_cluster_ids", b"owned_cluster_ids", "read_only", b"read_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -295,3 +301,141 @@ class ClaimClusterResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClaimClusterResponse: _TypeAlias = ClaimClusterResponse  # noqa: Y015
+
+@_typing.final
+class PutHandOverRequest(_message.Message):
+    """A hand-over to write."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id."""
+    version: _builtins.int
+    """Version of the cluster metadata that it describes."""
+    data: _builtins.bytes
+    """The content, which is opaque to the storage service."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        version: _builtins.int = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data", b"data", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutHandOverRequest: _TypeAlias = PutHandOverRequest  # noqa: Y015
+
+@_typing.final
+class PutHandOverResponse(_message.Message):
+    """The hand-over is stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutHandOverResponse: _TypeAlias = PutHandOverResponse  # noqa: Y015
+
+@_typing.final
+class GetHandOversRequest(_message.Message):
+    """Names the cluster whose hand-overs are read."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetHandOversRequest: _TypeAlias = GetHandOversRequest  # noqa: Y015
+
+@_typing.final
+class GetHandOversResponse(_message.Message):
+    """One hand-over."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    """Key of its object."""
+    data: _builtins.bytes
+    """The content."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetHandOversResponse: _TypeAlias = GetHandOversResponse  # noqa: Y015
+
+@_typing.final
+class DeleteHandOversRequest(_message.Message):
+    """Selects the hand-overs to delete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    UNTIL_VERSION_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Cluster id."""
+    until_version: _builtins.int
+    """Those of this version and of earlier ones."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        until_version: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "until_version", b"until_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteHandOversRequest: _TypeAlias = DeleteHandOversRequest  # noqa: Y015
+
+@_typing.final
+class DeleteHandOversResponse(_message.Message):
+    """The hand-overs are deleted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteHandOversResponse: _TypeAlias = DeleteHandOversResponse  # noqa: Y015

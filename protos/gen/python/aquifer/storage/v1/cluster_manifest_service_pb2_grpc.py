@@ -64,6 +64,21 @@ class ClusterManifestServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.FromString,
                 _registered_method=True)
+        self.PutHandOver = channel.unary_unary(
+                '/aquifer.storage.v1.ClusterManifestService/PutHandOver',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverResponse.FromString,
+                _registered_method=True)
+        self.GetHandOvers = channel.unary_stream(
+                '/aquifer.storage.v1.ClusterManifestService/GetHandOvers',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversResponse.FromString,
+                _registered_method=True)
+        self.DeleteHandOvers = channel.unary_unary(
+                '/aquifer.storage.v1.ClusterManifestService/DeleteHandOvers',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterManifestServiceServicer:
@@ -123,6 +138,33 @@ class ClusterManifestServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PutHandOver(self, request, context):
+        """Stores the hand-over of a conversion, which supplements the manifests until one has caught up. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetHandOvers(self, request, context):
+        """Reads all hand-overs of a cluster.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteHandOvers(self, request, context):
+        """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterManifestServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -150,6 +192,21 @@ def add_ClusterManifestServiceServicer_to_server(servicer, server):
                     servicer.ClaimCluster,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.SerializeToString,
+            ),
+            'PutHandOver': grpc.unary_unary_rpc_method_handler(
+                    servicer.PutHandOver,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverResponse.SerializeToString,
+            ),
+            'GetHandOvers': grpc.unary_stream_rpc_method_handler(
+                    servicer.GetHandOvers,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversResponse.SerializeToString,
+            ),
+            'DeleteHandOvers': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteHandOvers,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -292,6 +349,87 @@ class ClusterManifestService:
             '/aquifer.storage.v1.ClusterManifestService/ClaimCluster',
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.ClaimClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PutHandOver(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/PutHandOver',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.PutHandOverResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetHandOvers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/GetHandOvers',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetHandOversResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteHandOvers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/DeleteHandOvers',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,6 +67,21 @@ class ClusterManifestServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
     """
+    PutHandOver: _grpc.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.PutHandOverRequest, _cluster_manifest_service_pb2.PutHandOverResponse]
+    """Stores the hand-over of a conversion, which supplements the manifests until one has caught up. Idempotent.
+
+    Errors: none beyond the service's.
+    """
+    GetHandOvers: _grpc.UnaryStreamMultiCallable[_cluster_manifest_service_pb2.GetHandOversRequest, _cluster_manifest_service_pb2.GetHandOversResponse]
+    """Reads all hand-overs of a cluster.
+
+    Errors: none beyond the service's.
+    """
+    DeleteHandOvers: _grpc.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.DeleteHandOversRequest, _cluster_manifest_service_pb2.DeleteHandOversResponse]
+    """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
@@ -106,6 +121,21 @@ class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
+    """
+    PutHandOver: _aio.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.PutHandOverRequest, _cluster_manifest_service_pb2.PutHandOverResponse]  # type: ignore[assignment]
+    """Stores the hand-over of a conversion, which supplements the manifests until one has caught up. Idempotent.
+
+    Errors: none beyond the service's.
+    """
+    GetHandOvers: _aio.UnaryStreamMultiCallable[_cluster_manifest_service_pb2.GetHandOversRequest, _cluster_manifest_service_pb2.GetHandOversResponse]  # type: ignore[assignment]
+    """Reads all hand-overs of a cluster.
+
+    Errors: none beyond the service's.
+    """
+    DeleteHandOvers: _aio.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.DeleteHandOversRequest, _cluster_manifest_service_pb2.DeleteHandOversResponse]  # type: ignore[assignment]
+    """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+    Errors: none beyond the service's.
     """
 
 class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -173,6 +203,39 @@ class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (STORE_MISMATCH): the cluster was started or recovered since `AwaitClusterStopped`, or this call is a repetition.
+        """
+
+    @_abc_1.abstractmethod
+    def PutHandOver(
+        self,
+        request: _cluster_manifest_service_pb2.PutHandOverRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_manifest_service_pb2.PutHandOverResponse, _abc.Awaitable[_cluster_manifest_service_pb2.PutHandOverResponse]]:
+        """Stores the hand-over of a conversion, which supplements the manifests until one has caught up. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def GetHandOvers(
+        self,
+        request: _cluster_manifest_service_pb2.GetHandOversRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_manifest_service_pb2.GetHandOversResponse], _abc.AsyncIterator[_cluster_manifest_service_pb2.GetHandOversResponse]]:
+        """Reads all hand-overs of a cluster.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def DeleteHandOvers(
+        self,
+        request: _cluster_manifest_service_pb2.DeleteHandOversRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_manifest_service_pb2.DeleteHandOversResponse, _abc.Awaitable[_cluster_manifest_service_pb2.DeleteHandOversResponse]]:
+        """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+        Errors: none beyond the service's.
         """
 
 def add_ClusterManifestServiceServicer_to_server(servicer: ClusterManifestServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -305,6 +305,8 @@ conversion_report = Table(
     Column("log_start_offset", BigInteger),
     Column("released_epoch", Integer),
     Column("producers", LargeBinary),
+    # The leader epoch, if the leader has the log from its start. A flag would outlive a report that an older release records.
+    Column("whole_log_epoch", Integer),
 )
 
 broker_config = Table(

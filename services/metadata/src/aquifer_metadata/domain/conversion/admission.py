@@ -1,12 +1,14 @@
-"""Which topics can be converted, and with which brokers. `check_topic_configs` has the rules on configs."""
+"""Which topics can be converted, with which brokers, and when that can be cancelled. `check_topic_configs` has the rules on configs."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import CONVERSION_FEATURE, BrokerInfo, TopicInfo
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE
+
+from aquifer_metadata.domain.conversion.ports import Situation
 
 
 def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
@@ -16,6 +18,26 @@ def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
     if problem := broker_problem(topic, brokers):
         raise refusal(DISKLESS_MODE, "coordinator", problem)
+
+
+def check_copies_redundant(now: Situation, tiered: Container[int]) -> None:
+    """Raises `InvalidConfigurationError` unless the segments of a compacted topic, which a cancellation deletes, are only copies.
+
+    Args:
+        now: The topic's conversion.
+        tiered: The partitions that have a finished segment.
+    """
+    unproven = [
+        each.partition
+        for each in now.topic.partitions
+        if each.partition in tiered and not now.has_whole_log(each)
+    ]
+    if unproven:
+        remedy = (
+            f"cancelling would delete the segments of partition {unproven[0]}, and no leader has confirmed that its disk has"
+            " those records; let the conversion finish, or retry if a leader has just changed"
+        )
+        raise refusal(DISKLESS_MODE, "leader", remedy)
 
 
 def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:

@@ -6,6 +6,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
 from aquifer_core.config.conversion import Phase, Wait
+from aquifer_core.config.topic import is_converting_compacted
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
@@ -21,7 +22,7 @@ _STUCK_FAILURES: Final = 6
 _FAILURES: Final = {
     Phase.TIERING: "tiering did not catch up with the producers in time",
     Phase.DRAINING: "transactions stayed open for too long",
-    Phase.SEALED: "the last records were not tiered in time",
+    Phase.SEALED: "the last records were not tiered in time, or the bucket did not take the hand-over",
 }
 
 
@@ -55,11 +56,16 @@ def finding(now: Situation) -> Finding | None:
     if not stuck:
         return None
     where = "" if stuck[0].partition is None else f" in partition {stuck[0].partition}"
+    remedy = f"see `aquifer why {shell_arguments(name)}`"
+    # Cancelling deletes the segments of a compacted topic.
+    if not is_converting_compacted(now.topic.configs) or all(
+        map(now.has_whole_log, now.topic.partitions)
+    ):
+        remedy += f", or cancel it with `aquifer topics alter {shell_arguments(name, options='--unset diskless.mode')}`"
     return FindingCode.CONVERSION_STUCK.found(
         name,
         f"the conversion of {name} is stuck{where}: {stuck[0].text}",
-        f"see `aquifer why {shell_arguments(name)}`, or cancel it with"
-        f" `aquifer topics alter {shell_arguments(name, options='--unset diskless.mode')}`",
+        remedy,
         [(name, each.partition) for each in stuck if each.partition is not None],
     )
 
@@ -69,6 +75,9 @@ def _of_topic(now: Situation) -> Iterator[Pending]:
     for_ms = now.elapsed_ms if conversion.since_ms else 0
     if now.is_recovering:
         yield Pending(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
+    if now.awaits_confirmation:
+        text = "its expiration is paused, as after a rebuild; it begins after `aquifer metadata confirm --apply`, and cannot be undone"
+        yield Pending(reason="confirmation", text=text, for_ms=for_ms, is_stuck=True)
     if problem := broker_problem(now.topic, now.brokers):
         yield Pending(reason="brokers", text=problem, for_ms=for_ms, is_stuck=True)
     if not now.has_coordinator:
@@ -100,6 +109,12 @@ def _of_partition(now: Situation, partition: PartitionInfo) -> Pending | None:
             text += ", and a transaction among them is open"
         elif report.waits_for is Wait.COMPACTION:
             text += ", and the leader must compact them first, which min.compaction.lag.ms, paused expiration or log.cleaner.enable=false holds up"
+        elif report.waits_for is Wait.VERIFICATION:
+            text = f"offsets from {report.tiered_offset} on are being looked up in the bucket, and copied again where it lacks them"
+        elif report.waits_for is Wait.LOST:
+            text = f"neither the bucket nor the leader has offset {report.tiered_offset}; see `aquifer scrub {shell_arguments(now.topic.name)}`"
+        elif report.waits_for is Wait.HAND_OVER:
+            text = "its leader cannot store the hand-over in the bucket; check that the storage service can write, and is of this release"
     else:
         return None
     return Pending(

@@ -32,7 +32,7 @@ def rest_ms(conversion: Conversion) -> int:
 def next_phase(now: Situation) -> Conversion | None:
     """The state that is due, which may be the present one; None if the topic is to become coordinated."""
     conversion, phase = now.conversion, now.conversion.phase
-    if now.is_recovering:
+    if now.is_recovering or now.awaits_confirmation:
         return conversion
     is_late = now.elapsed_ms > limit_ms(conversion)
     if is_late and conversion.refuses_transactions:

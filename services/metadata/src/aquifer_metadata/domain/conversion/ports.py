@@ -4,8 +4,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.config.conversion import Conversion, Wait
+from aquifer_core.config.topic import is_converting_compacted, is_true
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import StoredLog
@@ -25,6 +27,7 @@ class Report:
     waits_for: Wait
     tiered_offset: int
     target_offset: int
+    has_whole_log: bool = False
     changed_ms: int = 0
 
 
@@ -52,6 +55,23 @@ class Situation:
     def elapsed_ms(self) -> int:
         """Since the phase began. A clock that is set back must not keep a topic sealed."""
         return abs(self.now_ms - self.conversion.since_ms)
+
+    @property
+    def awaits_confirmation(self) -> bool:
+        """Whether it may be a rebuild's guess, which must not become permanent before the operator has seen it."""
+        configs = self.topic.configs
+        is_paused = is_true(configs, EXPIRATION_PAUSED)
+        return is_paused and is_converting_compacted(configs) and not self.conversion.since_ms
+
+    def has_whole_log(self, partition: PartitionInfo) -> bool:
+        """Whether the present leader has said, in any phase, that its disk has the log from its start."""
+        report = self.reports.get(partition.partition)
+        return (
+            report is not None
+            and report.has_whole_log
+            and report.leader_epoch == partition.leader_epoch
+            and partition.leader != NO_LEADER
+        )
 
     def report_of(self, partition: PartitionInfo) -> Report | None:
         """The present leader's report for the present phase."""

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, Protocol
 
+from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.transactions import Decision
@@ -38,6 +39,7 @@ class RestoreOptions:
     caller_claims: bool = False
     unproven_topic_ids: Sequence[KafkaUuid] = ()
     restores_journal: bool = False
+    hand_overs: Sequence[HandOver] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +89,7 @@ class Export(NamedTuple):
     sequence: int
     data: bytes = b""
     journal_sequence: int = 0
+    settled_version: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,12 +8,13 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED, LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.config.conversion import CONVERSION
+from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     implied_configs,
     is_coordinated,
+    is_true,
 )
 from aquifer_core.ids import KafkaUuid
 
@@ -32,6 +33,7 @@ class RemotePartition:
 
     Attributes:
         copied_ms: Time of the newest copy.
+        start_offset: The first offset that they have and that is not deleted.
         has_leader: A leader has announced itself to this database. For an unknown topic that is an Apache Kafka broker.
     """
 
@@ -40,6 +42,7 @@ class RemotePartition:
     partition: int
     leader_epoch: int
     copied_ms: int
+    start_offset: int = 0
     has_leader: bool = False
 
 
@@ -85,6 +88,44 @@ class TopicEvidence:
     def logs(self) -> list[LocalLog]:
         """The local logs of all partitions."""
         return [log for holders in self.local.values() for log in holders.values()]
+
+    @property
+    def shows_tiering(self) -> bool:
+        """Whether it has segments, unless they remain from switching tiering off under a release whose manifest does not say so."""
+        configs = self.restored.configs if self.restored else {}
+        was_switched_off = is_true(configs, "remote.log.delete.on.disable")
+        return bool(self.remote) and (is_true(configs, _TIERED) or not was_switched_off)
+
+    @property
+    def has_missed_conversion(self) -> bool:
+        """Whether it has segments although its configs describe a compacted topic on disks, which only a conversion tiers."""
+        configs = self.restored.configs if self.restored else {}
+        is_compacted = "compact" in configs.get("cleanup.policy", "")
+        return (
+            is_compacted
+            and self.shows_tiering
+            and not (self.is_coordinated or conversion_of(configs))
+        )
+
+    @property
+    def has_needless_copies(self) -> bool:
+        """Whether that conversion has left every replica in place, each with all the records of the segments."""
+        return self.has_missed_conversion and all(map(self._is_on_disks, self.remote.values()))
+
+    def _is_on_disks(self, remote: RemotePartition) -> bool:
+        known = self.restored.partition(remote.partition) if self.restored else None
+        holders = self.local.get(remote.partition, {})
+        whole = {
+            broker_id: log.leader_epoch
+            for broker_id, log in holders.items()
+            if log.start_offset <= remote.start_offset and not (log.empty or log.diskless)
+        }
+        return (
+            known is not None
+            and remote.partition not in self.strays
+            and whole.keys() >= set(known.replicas)
+            and max(whole.values(), default=-1) >= remote.leader_epoch
+        )
 
 
 def select_topics(
@@ -232,8 +273,12 @@ def _partition(
 
 def _configs(topic: TopicEvidence) -> dict[str, str]:
     configs = dict(topic.restored.configs) if topic.restored else {}
-    # Remote segments show that tiering was enabled, unless they remain from switching it off.
-    if topic.remote and configs.get("remote.log.delete.on.disable", "").lower() != "true":
+    if topic.has_needless_copies:
+        configs.pop(_TIERED, None)
+    elif topic.has_missed_conversion:
+        # In no other state does a compacted topic read its segments, which may be the only copy.
+        configs |= {DISKLESS_ENABLE: "true", _TIERED: "true", CONVERSION: str(Conversion())}
+    elif topic.shows_tiering:
         configs[_TIERED] = "true"
     if topic.is_coordinated:
         configs.pop(CONVERSION, None)

@@ -31,12 +31,12 @@ IS_CONVERTING: Final = literal_column(f"configs ? '{CONVERSION}'", Boolean)
 
 _NOW_MS: Final = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _PROGRESS: Final = ("conversion", "leader_epoch", "waits_for", "tiered_offset", "target_offset")
-_COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers")
+_COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers", "whole_log_epoch")
 # Needs no lock: a report counts only while its phase and leader epoch are the current ones.
 _REPORT: Final = text(f"""
 INSERT INTO conversion_report AS r (topic_id, partition, {", ".join(_COLUMNS)}, changed_ms)
 SELECT topic_id, partition, :conversion, leader_epoch, :waits_for, :tiered_offset, :target_offset,
-  :log_start_offset, :released_epoch, :producers, {_NOW_MS}
+  :log_start_offset, :released_epoch, :producers, :whole_log_epoch, {_NOW_MS}
 FROM topic_partition JOIN topic USING (topic_id)
 WHERE topic_id = :topic_id AND partition = :partition AND leader = :broker_id AND leader_epoch = :leader_epoch
   AND configs ->> '{CONVERSION}' = :conversion
@@ -102,7 +102,10 @@ async def _reports(
     connection: AsyncConnection, topic_ids: Sequence[uuid.UUID]
 ) -> Mapping[KafkaUuid, Mapping[int, Report]]:
     columns = conversion_report.c["topic_id", "partition", "changed_ms", *_PROGRESS]
-    query = select(*columns).where(has_id_of(conversion_report.c.topic_id, topic_ids))
+    is_whole = conversion_report.c.whole_log_epoch.is_not_distinct_from(columns.leader_epoch)
+    query = select(*columns, is_whole.label("has_whole_log")).where(
+        has_id_of(conversion_report.c.topic_id, topic_ids)
+    )
     reports: defaultdict[KafkaUuid, dict[int, Report]] = defaultdict(dict)
     for row in await connection.execute(query):
         fields = row._asdict() | {"waits_for": Wait(row.waits_for)}
@@ -128,4 +131,5 @@ def _row(report: Report, log: StoredLog | None) -> dict[str, Any]:
         "log_start_offset": log and log.bounds.log_start_offset,
         "released_epoch": log and log.bounds.released_epoch,
         "producers": log and log.producers,
+        "whole_log_epoch": report.leader_epoch if report.has_whole_log else None,
     }

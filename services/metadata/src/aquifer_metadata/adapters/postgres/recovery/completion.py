@@ -14,6 +14,7 @@ from aquifer_metadata.adapters.postgres.cluster.bounds import forget_other_bound
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
 from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
@@ -31,6 +32,8 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 
 _REMOTE_PARTITIONS: Final = text("""
 SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader, last.event_timestamp_ms AS copied_ms,
+  greatest(p.earliest_log_offset, (
+    SELECT min(start_offset) FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)) AS start_offset,
   greatest(p.highest_leader_epoch, (
     SELECT max(leader_epoch) FROM remote_log_epoch e WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
 FROM remote_log_partition p, LATERAL (
@@ -126,6 +129,10 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     superseded = {to_uuid(each.topic_id) for each in journal} - changes.topic_ids
     state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
     await _align_offsets(connection, evidence, topics)
+    for each in evidence:
+        if each.has_needless_copies:
+            copied_ms = max(part.copied_ms for part in each.remote.values())
+            await give_up(connection, to_uuid(each.topic_id), each.name, copied_ms)
     await changes.finish()
 
 

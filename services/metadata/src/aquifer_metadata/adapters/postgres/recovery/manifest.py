@@ -38,6 +38,8 @@ class _Header(BaseModel):
 
 
 class _Partition(BaseModel):
+    """`given_up_ms` is set while tiering is switched off: the segments that were copied until then are to be deleted."""
+
     partition: int
     replicas: tuple[int, ...]
     leader_epoch: int
@@ -45,6 +47,7 @@ class _Partition(BaseModel):
     log_start_offset: int | None
     journal_start_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
     end_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
+    given_up_ms: int = Field(default=0, exclude_if=lambda time_ms: not time_ms)
 
 
 class _Gap(BaseModel):
@@ -207,7 +210,10 @@ _TOPICS: Final = text("""
 SELECT t.topic_id, t.name, t.configs, (
   SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
     'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset,
-    'journal_start_offset', coalesce(l.log_start_offset, 0), 'end_offset', coalesce(l.end_offset, 0)) ORDER BY p.partition)
+    'journal_start_offset', coalesce(l.log_start_offset, 0), 'end_offset', coalesce(l.end_offset, 0),
+    'given_up_ms', CASE WHEN r.delete_state IS NULL THEN 0 ELSE greatest(1, r.delete_event_timestamp_ms, (
+      SELECT max(event_timestamp_ms) FROM remote_log_segment s WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition))) END
+    ) ORDER BY p.partition)
   FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
   LEFT JOIN coordinated_log l USING (topic_id, partition)
   WHERE p.topic_id = t.topic_id) AS partitions

@@ -2,10 +2,11 @@
 
 import uuid
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
+from aquifer_core.cluster_metadata._hand_over import SealedLog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
@@ -16,6 +17,7 @@ from aquifer_core.cluster_metadata.recovery import (
 )
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.ids import TopicIdPartition
 from sqlalchemy import delete, insert, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -28,6 +30,8 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     has_unmarked_offsets,
     replace_transactions,
 )
+from aquifer_metadata.adapters.postgres.recovery.given_up import resume_deletions
+from aquifer_metadata.adapters.postgres.recovery.hand_overs import apply_hand_overs
 from aquifer_metadata.adapters.postgres.recovery.journal import hold_journal, known_logs
 from aquifer_metadata.adapters.postgres.recovery.manifest import (
     COPIED_TABLES,
@@ -45,7 +49,7 @@ from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
 
 _PRODUCER_ID_LEAD: Final = 2**40
-_OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset"}
+_OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset", "given_up_ms"}
 
 # The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
 # So do producer ids, because the store's owner record makes it rise even when two restores start from the same manifest. They
@@ -81,6 +85,7 @@ async def restore(
             f" {newest.cluster_id} into an empty database, or use --segments-only",
             reason=ErrorReason.NOT_READY,
         )
+    sealed = apply_hand_overs(newest, options.hand_overs)
     gaps = _gaps(stored, current)
     decisions = [*current.decisions, *(stored.decisions if stored else ())]
     unknown = stored is None and not current.topics
@@ -114,7 +119,8 @@ async def restore(
         await _copy_tables(connection, newest, COPIED_TABLES)
     elif stored is not None and await has_unmarked_offsets(connection):
         await _copy_tables(connection, stored, ["group_offsets"])
-    await _restore_topics(connection, newest)
+    await resume_deletions(connection, newest)
+    await _restore_topics(connection, newest, sealed)
     await connection.execute(delete(tables.partition_bounds))
     if bounds := [each.model_dump() for each in newest.bounds]:
         await connection.execute(insert(tables.partition_bounds), bounds)
@@ -249,7 +255,11 @@ def _restored_configs(configs: dict[str, str]) -> dict[str, str]:
     return configs | retired | {EXPIRATION_PAUSED: "true"}
 
 
-async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+async def _restore_topics(
+    connection: AsyncConnection,
+    manifest: ClusterManifest,
+    sealed: Mapping[TopicIdPartition, SealedLog],
+) -> None:
     topics = [
         TopicInfo(
             topic_id=from_uuid(topic.topic_id),
@@ -277,6 +287,16 @@ async def _restore_topics(connection: AsyncConnection, manifest: ClusterManifest
         for topic in manifest.topics
         if topic.configs.get("remote.storage.enable", "").lower() == "true"
         for each in topic.partitions
+    ]
+    tiered += [
+        {
+            "topic_id": to_uuid(where.topic_id),
+            "topic": where.topic,
+            "partition": where.partition,
+            "log_start_offset": log.start_offset,
+            "unrecorded_start": unrecorded_start,
+        }
+        for where, log in sealed.items()
     ]
     if tiered:
         await connection.execute(_RESTORE_REMOTE_PARTITION, tiered)

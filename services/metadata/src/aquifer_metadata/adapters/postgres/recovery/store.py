@@ -6,6 +6,7 @@ from dataclasses import asdict
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL
+from aquifer_core.config.conversion import is_sealed
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -120,6 +121,7 @@ class SqlRecoveryStore:
             state.manifest_sequence,
             await asyncio.to_thread(manifest.encode, found),
             journal_sequence,
+            0 if any(is_sealed(each.configs) for each in found.topics) else found.version,
         )
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:

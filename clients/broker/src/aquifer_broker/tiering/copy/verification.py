@@ -1,0 +1,226 @@
+"""Makes sure that the store has a leader's log, before a conversion deletes the replicas.
+
+Metadata only says where to look. A segment counts once its objects were seen, and if it has the records that the leader has at its
+offsets. Replicas are compacted independently, so a mix of their segments could have a value without its tombstone.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Final, NamedTuple, cast
+
+import structlog
+from aquifer_core.capabilities.segment_listings import segments_from
+from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.tiering.manager.client import ManagerClient
+
+logger = structlog.get_logger(__name__)
+
+_LISTING_S: Final = 60.0
+_LOOKUP_S: Final = 15.0
+_RETRY_S: Final = 0.5
+_MAX_RETRY_S: Final = 10.0
+_AT_ONCE: Final = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VerificationPorts:
+    """What the verifications of one broker share.
+
+    Attributes:
+        lookups: Limits the concurrent listings and requests to the store.
+        uploads: Limits the concurrent copies.
+    """
+
+    metadata: RemoteLogMetadataManager
+    storage: RemoteStorageManager
+    manager: ManagerClient
+    lookups: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(2 * _AT_ONCE))
+    uploads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(2))
+
+
+class _Listed(NamedTuple):
+    """A finished segment, and its offsets that belong to the leader's lineage and are not deleted."""
+
+    segment: RemoteLogSegmentMetadata
+    offsets: range
+
+
+class Verification:
+    """The verification of one log in one leader epoch.
+
+    Attributes:
+        offset: How far the present pass has got, or the first offset that is lost.
+        is_lost: Neither the store nor the leader has that offset.
+    """
+
+    def __init__(self, log: PartitionLog, leader_epoch: int, ports: VerificationPorts) -> None:
+        self.offset = log.log_start_offset
+        self.is_lost = False
+        self._log = log
+        self._leader_epoch = leader_epoch
+        self._ports = ports
+        self._seen_below = 0
+        self._seen_segments = 0
+        self._discarded: list[RemoteLogSegmentMetadata] = []
+
+    async def run(self, end_offset: int, *, most_repeated: int) -> None:
+        """Returns once the store has the log from its start up to an offset, exclusive. Repairs what it can, and waits for the rest.
+
+        Args:
+            most_repeated: If earlier calls have seen more segments than this, those are not looked up again.
+        """
+        delay_s = _RETRY_S
+        while True:
+            # Only success restores these, so the pass after a failure or a cancellation is a full one.
+            seen_below, seen_segments = self._seen_below, self._seen_segments
+            self._seen_below = self._seen_segments = 0
+            if seen_segments <= most_repeated:
+                seen_below = seen_segments = 0
+            try:
+                if await self._pass(seen_below, end_offset):
+                    self._seen_segments += seen_segments
+                    return
+            except (AquiferError, TimeoutError) as error:
+                partition = str(self._log.topic_id_partition)
+                logger.warning("conversion_step_failed", partition=partition, error=repr(error))
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, _MAX_RETRY_S)
+
+    async def _pass(self, from_offset: int, end_offset: int) -> bool:
+        """Looks at the segments that start at or after an offset. Returns whether they are all that the log needs."""
+        log = self._log
+        if log.lacks_leader_epochs:
+            return False
+        good, bad = await self._sort(await self._list(from_offset, end_offset))
+        accepted = [each.offsets for each in log.losses.gaps() if each.accepted]
+        wanted = range(max(from_offset, log.log_start_offset), end_offset)
+        missing = without([wanted], [*accepted, *(each.offsets for each in good)])
+        if missing:
+            if not from_offset:  # Otherwise a segment that starts earlier may have them.
+                await self._repair(missing)
+            return False
+        self.is_lost = False
+        log.losses.note_read(wanted)
+        self._discarded += [each.segment for each in bad if each.offsets.stop <= end_offset]
+        while self._discarded:
+            # It has to leave the store too, or a rebuild would record it again.
+            await self._ports.manager.discard(self._discarded[-1], self._leader_epoch)
+            self._discarded.pop()
+        unsettled = [*good[-1:], *(each for each in bad if each.offsets.stop > end_offset)]
+        self._seen_below = min((each.segment.start_offset for each in unsettled), default=0)
+        self._seen_segments = len(good)
+        return True
+
+    async def _list(self, from_offset: int, end_offset: int) -> list[_Listed]:
+        log = self._log
+        if log.log_start_offset >= end_offset:
+            return []
+        listing = segments_from(self._ports.metadata, log.topic_id_partition, from_offset)
+        async with (
+            self._ports.lookups,
+            asyncio.timeout(_LISTING_S),
+            aclosing(cast(AsyncGenerator[RemoteLogSegmentMetadata, None], listing)) as segments,
+        ):
+            finished = [
+                each
+                async for each in segments
+                if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+                and each.start_offset < end_offset
+            ]
+        lineage = _lineage(log)
+        listed = (_Listed(each, _shared(each, lineage, log.log_start_offset)) for each in finished)
+        return [each for each in listed if each.offsets]
+
+    async def _sort(self, listed: Sequence[_Listed]) -> tuple[list[_Listed], list[_Listed]]:
+        """The segments that count, and the others."""
+        good: list[_Listed] = []
+        bad: list[_Listed] = []
+        for start in range(0, len(listed), _AT_ONCE):
+            some = listed[start : start + _AT_ONCE]
+            results = await asyncio.gather(*map(self._counts, some), return_exceptions=True)
+            for each, counts in zip(some, results, strict=True):
+                if isinstance(counts, BaseException):
+                    raise counts
+                (good if counts else bad).append(each)
+            if not (bad or self.is_lost):
+                self.offset = max(self.offset, some[-1].offsets.start)
+        return good, bad
+
+    async def _counts(self, listed: _Listed) -> bool:
+        if _differs(self._log, listed):
+            return False
+        try:
+            async with self._ports.lookups, asyncio.timeout(_LOOKUP_S):
+                await self._ports.storage.describe_segment(listed.segment)
+        except (RemoteResourceNotFoundError, CorruptDataError):
+            return False
+        return True
+
+    async def _repair(self, missing: Sequence[range]) -> None:
+        """Copies the local segments that have any of these offsets."""
+        log, where = self._log, self._log.topic_id_partition
+        lost = without(missing, [range(log.local_log_start_offset, log.log_end_offset)])
+        self.is_lost = bool(lost)
+        if lost:
+            self.offset = lost[0].start
+            log.losses.note_unreadable(self.offset, "the store lacks its segment")
+        for local in log.rolled_segments(missing[0].start):
+            if any(
+                each.start <= local.end_offset and local.base_offset < each.stop for each in missing
+            ):
+                logger.warning(
+                    "segment_copied_again", partition=str(where), base_offset=local.base_offset
+                )
+                async with self._ports.uploads:
+                    await self._ports.manager.copy_again(
+                        where, self._leader_epoch, local.base_offset
+                    )
+                if not lost:
+                    self.offset = local.end_offset
+
+
+def _lineage(log: PartitionLog) -> dict[int, range]:
+    """The offsets of each leader epoch."""
+    entries = log.leader_epochs.entries
+    bounds = pairwise([*(each.start_offset for each in entries), log.log_end_offset])
+    return {each.epoch: range(*offsets) for each, offsets in zip(entries, bounds, strict=True)}
+
+
+def _shared(segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_start: int) -> range:
+    """A segment's offsets from the log start on, up to where it leaves the lineage."""
+    start = end = max(segment.start_offset, log_start)
+    for epoch, (_, last) in segment.epoch_ranges().items():
+        if end <= last:
+            if end not in lineage.get(epoch, ()):
+                break
+            end = min(last + 1, lineage[epoch].stop)
+            if end <= last:
+                break
+    return range(start, end)
+
+
+def _differs(log: PartitionLog, listed: _Listed) -> bool:
+    """Whether the leader has all offsets of a segment, and the bucket must get its records instead.
+
+    Replicas of one lineage differ only in what compaction has removed, so sizes tell. A smaller log that was never compacted is
+    damaged, and replaces nothing. The records of placeholders are never compacted, and may no longer be available.
+    """
+    segment, offsets = listed
+    if offsets.start < log.local_log_start_offset or any(
+        each.offsets[0] < offsets.stop and offsets.start < each.end_offset
+        for each in log.diskless.segments
+    ):
+        return False
+    size_bytes = log.size_between(segment.start_offset, offsets.stop)
+    return size_bytes > segment.segment_size_bytes or (
+        size_bytes < segment.segment_size_bytes and log.may_be_compacted
+    )

@@ -1,0 +1,31 @@
+"""Brings a cluster manifest up to date with the hand-overs of conversions."""
+
+from collections.abc import Sequence
+from operator import attrgetter
+
+from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog, latest_logs
+from aquifer_core.config.conversion import conversion_of
+from aquifer_core.ids import TopicIdPartition
+
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
+
+
+def apply_hand_overs(
+    manifest: ClusterManifest, hand_overs: Sequence[HandOver]
+) -> dict[TopicIdPartition, SealedLog]:
+    """Gives each topic the configs of a hand-over that is newer than the manifest, so that its conversion resumes.
+
+    Returns:
+        The logs whose bounds the manifest may lack. Some can be of topics or partitions that it lacks too.
+    """
+    topics = {each.topic_id: each for each in manifest.topics}
+    needed = []
+    for each in sorted(hand_overs, key=attrgetter("version")):
+        topic = topics.get(to_uuid(each.topic_id))
+        is_newer = each.version > manifest.version
+        if topic is not None and is_newer:
+            topic.configs = dict(each.configs)
+        if is_newer or (topic is not None and conversion_of(topic.configs)):
+            needed.append(each)
+    return latest_logs(needed)

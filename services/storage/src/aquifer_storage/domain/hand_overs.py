@@ -1,0 +1,66 @@
+"""Hand-overs of conversions: small immutable objects that supplement a cluster's manifests."""
+
+import hashlib
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from aquifer_core.errors import InvalidRequestError, RemoteResourceNotFoundError
+
+from aquifer_storage.domain.object_key import INTERNAL_FOLDER
+from aquifer_storage.domain.ports import ObjectStore
+
+_NAME: Final = re.compile(r"([\w-]{1,128})/(\d{20})-[0-9a-f]{32}\.json\.gz", re.ASCII)
+_KEYS_PER_DELETE: Final = 100
+
+
+class HandOvers:
+    """Reads and writes the hand-overs under a key prefix."""
+
+    def __init__(
+        self, objects: ObjectStore, key_prefix: str, require_identity: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._require_identity = require_identity
+        self._objects = objects
+        self._prefix = f"{key_prefix}{INTERNAL_FOLDER}conversions/"
+
+    async def put(self, cluster_id: str, version: int, data: bytes) -> None:
+        """Writes one. Its name has a digest of the content, so a repetition adds nothing."""
+        name = f"{cluster_id}/{version:020d}-{hashlib.sha256(data).hexdigest()[:32]}.json.gz"
+        if not (data and _NAME.fullmatch(name)):
+            raise InvalidRequestError(
+                f"the hand-over is empty, or has an invalid cluster id {cluster_id!r} or version {version}"
+            )
+        await self._require_identity()
+        await self._objects.create(self._prefix + name, data)
+
+    async def read(self, cluster_id: str) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the key and the content of each of a cluster's."""
+        for name in await self._names():
+            if name[1] == cluster_id:
+                # A cluster that runs beside a rehearsal may have deleted it.
+                with suppress(RemoteResourceNotFoundError):
+                    yield name.string, await self._objects.get(name.string)
+
+    async def delete(self, cluster_id: str, until_version: int) -> None:
+        """Deletes a cluster's up to a version, inclusive."""
+        keys = [
+            name.string
+            for name in await self._names()
+            if name[1] == cluster_id and int(name[2]) <= until_version
+        ]
+        for start in range(0, len(keys), _KEYS_PER_DELETE):
+            await self._require_identity()
+            await self._objects.delete(keys[start : start + _KEYS_PER_DELETE])
+
+    async def cluster_ids(self) -> list[str]:
+        """The clusters that have any."""
+        return sorted({name[1] for name in await self._names()})
+
+    async def _names(self) -> list[re.Match[str]]:
+        return [
+            name
+            async for each in self._objects.list_objects(self._prefix)
+            if (name := _NAME.fullmatch(each.key, len(self._prefix)))
+        ]
