@@ -6,7 +6,6 @@ from aquifer_admin.commands.metadata import _report
 from aquifer_admin.recovery.recorded_gaps import find_arrived
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.filler import filler
-from aquifer_core.journal.entries import batch_of
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.segment import SegmentRewrite
@@ -98,43 +97,6 @@ async def test_a_missing_wal_file_is_a_recorded_gap(lost):
 
     assert reach_of(await lost.rebuild()) == (0, 1000, ["1-1"])
     assert lost.database.gaps == [range(1, 2)]
-
-
-@pytest.mark.parametrize(
-    ("takeover", "writer", "circumstance", "is_left_out"),
-    [
-        (True, (2, 9), "", True),
-        (True, (1, 1), "", True),
-        (False, (1, 2), "", True),
-        (False, (2, 9), "", False),
-        (False, (1, 1), "", False),
-        (True, (2, 9), "stored last", False),
-        (True, (2, 9), "its broker has reached the new owner", False),
-        (True, (2, 9), "a round is missing", False),
-        (True, (2, 9), "kept on request", False),
-    ],
-)
-async def test_a_batch_is_left_out_only_if_its_broker_cannot_have_committed_it(
-    lost, takeover, writer, circumstance, is_left_out
-):
-    bucket = lost.bucket
-    earlier, doubtful, later = bucket.upload(), bucket.upload(), bucket.upload(writer)
-    if circumstance == "stored last":
-        del bucket.files[coordinates_of(doubtful).file]
-        doubtful = bucket.upload()
-    bucket.term += takeover and circumstance.startswith("its broker")
-    bucket.mirror(placed(earlier, 0))
-    bucket.term += takeover and not circumstance.startswith("its broker")
-    if circumstance == "a round is missing":
-        bucket.order()
-    bucket.mirror(placed(later, 1))
-
-    outcome = await lost.rebuild(keep_stale=circumstance == "kept on request")
-
-    file = coordinates_of(doubtful).file
-    files = [coordinates_of(batch_of(each)).file for each in lost.database.entries()]
-    assert files[2:] == ([] if is_left_out else [file])
-    assert outcome.journal.partitions[0].stale_files == ([str(file)] if is_left_out else [])
 
 
 async def test_a_gap_is_closed_by_records_but_not_by_a_segment_that_only_spans_it(lost):

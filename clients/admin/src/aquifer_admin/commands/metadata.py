@@ -80,7 +80,13 @@ _UNUSED = (
 )
 _UNUSED_CAPTION = "What has not arrived may still do so; see docs/operate/lost-region.md."
 _STALE = (_PARTITION[0], _PARTITION[2], Column(key="stale_files", header="WAL FILES", wraps=True))
-_STALE_CAPTION = "Their brokers failed before the commit, and later writes were acknowledged. To append them after those, give --keep-stale with the first --apply."
+_STALE_CAPTION = "Their brokers appear to have failed before the commit, and they would undo later writes of their keys. To append them anyway, repeat with --keep-stale before you start a broker."
+_OVERTAKEN = (
+    *_STALE[:2],
+    Column(key="overtaken", header="OFFSETS", wraps=True),
+    Column(key="overwriting", header="UNDO LATER WRITES", wraps=True, bad=bool),
+)
+_OVERTAKEN_CAPTION = "They follow records that were written later, and may never have been acknowledged. Where they undo later writes, read them, and write or erase those keys again."
 _DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
 _DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
 _CLUSTER = (
@@ -142,7 +148,8 @@ async def rebuild(
     keep_stale: Annotated[
         bool,
         typer.Option(
-            "--keep-stale", help="Also append uncommitted batches that later writes have overtaken."
+            "--keep-stale",
+            help="Also append old batches that would undo later writes of their keys.",
         ),
     ] = False,
 ) -> Report:
@@ -209,7 +216,11 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": each} for each in journal.damage] if journal else []
     logs = [
-        asdict(each) | {"gaps": list(map(offsets_text, each.gaps))}
+        asdict(each)
+        | {
+            name: list(map(offsets_text, getattr(each, name)))
+            for name in ("gaps", "overtaken", "overwriting")
+        }
         for each in (journal.partitions if journal else ())
     ]
     reach = [asdict(each) | {"gaps": list(map(offsets_text, each.gaps))} for each in outcome.reach]
@@ -220,6 +231,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         if each.is_lacking or each.stored.missing_keys
     ]
     stale = [each for each in logs if each["stale_files"]]
+    overtaken = [each for each in logs if each["overtaken"]]
     failed = not outcome.is_complete
     cluster = None if restore is None else _cluster_row(restore)
     others = [
@@ -254,6 +266,11 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         *(
             [table("Stale batches left out", _STALE, stale, caption=_STALE_CAPTION)]
             if stale
+            else []
+        ),
+        *(
+            [table("Stale batches appended", _OVERTAKEN, overtaken, caption=_OVERTAKEN_CAPTION)]
+            if overtaken
             else []
         ),
         *([table("Unusable segments", _UNUSED, unused, caption=_UNUSED_CAPTION)] if unused else []),

@@ -9,6 +9,7 @@ from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.store import JournalMirror, JournalStore
 
@@ -25,6 +26,9 @@ class StoredFiles(Protocol):
 
     async def partitions(self, file: WalFileId) -> Sequence[TopicIdPartition]:
         """The partitions in a file's footer."""
+
+    async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
+        """Exactly `size` bytes of a file's batches."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

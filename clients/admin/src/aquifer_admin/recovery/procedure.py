@@ -60,7 +60,7 @@ class Plan:
         ownership: By topic id; empty if no cluster was chosen.
         restore: None if only segments are restored.
         metadata_topic: The one that PostgreSQL replaces.
-        keep_stale: Append the batches that a later write has overtaken, too.
+        keep_stale: Also append the batches whose keys have been written again since.
     """
 
     topic: str | None
@@ -102,12 +102,13 @@ class Outcome:
 
     @property
     def is_complete(self) -> bool:
-        """Whether nothing was corrupt, refused or lost."""
+        """Whether nothing was corrupt, refused, lost or overwritten."""
         return not (
             self.refused
             or self.losses
             or self.plan.holdings.damage
             or (self.journal and self.journal.damage)
+            or (self.journal and any(each.overwriting for each in self.journal.partitions))
             or (self.restore and self.restore.corrupt)
             or any(each.is_error for each in self.findings)
         )

@@ -3,7 +3,7 @@
 import sqlite3
 import time
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -19,7 +19,7 @@ from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
-from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
@@ -31,7 +31,7 @@ from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.spool import Spool
-from aquifer_admin.recovery.journal.stale import StaleFiles
+from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
@@ -58,6 +58,8 @@ class RebuiltLog:
     open_transactions: int
     gaps: Sequence[range]
     stale_files: Sequence[str]
+    overtaken: Sequence[range]
+    overwriting: Sequence[range]
     unbroken_ms: int
     newest_ms: int
 
@@ -142,6 +144,7 @@ class _Rebuild:
                 ],
                 decided_from=each.end_offset,
                 accepted=[gap_from_pb(gap).offsets for gap in each.accepted_gaps],
+                is_compacted=each.is_compacted,
             )
         self._known = frozenset(self._logs)
         self._handed_over: set[LogKey] = set()
@@ -189,8 +192,8 @@ class _Rebuild:
 
     async def write(self, *, keep_stale: bool) -> RebuiltJournal:
         stale = None
-        if self._may_judge and not keep_stale:
-            stale = StaleFiles(self._spool, self._first_epochs, self._files)
+        if self._may_judge:
+            stale = StaleBatches(self._spool, self._first_epochs, self._files, self._wal)
         writer = None
         if version := self._restore.result.version:
             writer = GenerationWriter(
@@ -207,10 +210,14 @@ class _Rebuild:
             for key, (tiered, producers) in zip(
                 some, await in_parallel(map(self._start_of, some)), strict=True
             ):
-                await self._replay(key, tiered, producers, writer, stale)
+                by_key = self._logs[key].is_compacted and not keep_stale
+                verdicts = await stale.judge(key, is_compacted=by_key) if stale else {}
+                await self._replay(key, tiered, producers, writer, verdicts)
                 advance(1)
         if writer is not None:
-            await writer.finish(seal=not self._result.damage)
+            # A repeat must still be able to keep the stale batches.
+            has_stale = any(each.stale_files for each in self._result.partitions)
+            await writer.finish(seal=not (self._result.damage or has_stale))
         return self._result
 
     def _take_bounds(self, found: Generation) -> None:
@@ -381,16 +388,12 @@ class _Rebuild:
         tiered: TieredPart,
         producers: ProducerState,
         writer: GenerationWriter | None,
-        stale: StaleFiles | None,
+        verdicts: Mapping[Coordinates, Verdict],
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
         entries = chain(
             log.mirrored(self._spool.entries(key, tiered.end_offset)),
-            log.unmirrored(
-                self._spool.undecided(key),
-                time.time_ns() // 1_000_000,
-                lambda file: stale is not None and stale.is_stale(key, file),
-            ),
+            log.unmirrored(self._spool.undecided(key), time.time_ns() // 1_000_000, verdicts),
         )
         if writer is None:
             deque(entries, maxlen=0)
@@ -418,6 +421,8 @@ class _Rebuild:
                 open_transactions=log.open_transactions,
                 gaps=merged([*gaps, *log.unreadable]),
                 stale_files=list(map(str, dict.fromkeys(log.stale))),
+                overtaken=merged(log.overtaken),
+                overwriting=merged(log.overwriting),
                 unbroken_ms=log.unbroken_ms,
                 newest_ms=log.newest_ms,
             )

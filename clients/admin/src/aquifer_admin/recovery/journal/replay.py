@@ -1,6 +1,6 @@
 """Works out one partition's log, without I/O."""
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,13 +15,14 @@ from aquifer_core.formats.batches.record_batch import (
     patch_max_timestamp_and_type,
 )
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
-from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.entry import ProducerEntry
 from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
 from aquifer_admin.recovery.journal.spool import Undecided
+from aquifer_admin.recovery.journal.stale import Verdict
 from aquifer_admin.recovery.journal.tiered import TieredPart
 
 # Brokers lead one gap above the epoch that a rebuild has recorded, and the next rebuild may find no trace of that.
@@ -51,6 +52,7 @@ class Evidence:
     decisions: Sequence[Decision] = ()
     decided_from: int = 0
     accepted: Sequence[range] = ()
+    is_compacted: bool = False
 
 
 class LogReplay:
@@ -61,6 +63,8 @@ class LogReplay:
         reordered_from: First offset given by this rebuild; None if it gave none.
         left_out: Stored batches that are duplicates, or that a commit would refuse.
         stale: The file of each batch that is left out because acknowledged ones have overtaken it.
+        overtaken: The offsets of such batches that are appended.
+        overwriting: Those of them that undo later writes of their keys.
         unreadable: The offsets whose WAL files are missing.
         newest_ms, unbroken_ms: The largest timestamp of the readable entries, and of those before the first loss; -1 for none.
     """
@@ -81,6 +85,8 @@ class LogReplay:
         self.reordered_from: int | None = None
         self.left_out = 0
         self.stale: list[WalFileId] = []
+        self.overtaken: list[range] = []
+        self.overwriting: list[range] = []
         self.unreadable: list[range] = []
         self.newest_ms = self.unbroken_ms = -1
         self._evidence = evidence
@@ -126,11 +132,11 @@ class LogReplay:
         self,
         batches: Iterable[Undecided],
         now_ms: int,
-        is_stale: Callable[[WalFileId], bool] = lambda _: False,
+        verdicts: Mapping[Coordinates, Verdict] | None = None,
     ) -> Iterator[bytes]:
         """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional one: the outcome of its transaction is unknown. `is_stale` is not asked if the
+        No marker follows a transactional one: the outcome of its transaction is unknown. Nothing is left out if the
         mirror is known to lack entries of this log, because any of the batches may then have been acknowledged.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
@@ -144,14 +150,16 @@ class LogReplay:
         for each in batches:
             if not self._is_admitted(each):
                 continue
-            file = coordinates_of(RecordBatch(each.placeholder)).file
-            if is_whole and not each.was_accepted and is_stale(file):
-                self.stale.append(file)
-            else:
-                self.reordered_from = mirrored_end
-                self._append(entry := self._placed(each, epoch))
-                self._check(entry, batch_of(entry))
-                yield entry
+            where = coordinates_of(RecordBatch(each.placeholder))
+            verdict = verdicts.get(where) if verdicts else None
+            if verdict is Verdict.LEAVE_OUT and is_whole and not each.was_accepted:
+                self.stale.append(where.file)
+                continue
+            self.reordered_from, first = mirrored_end, self.end_offset
+            self._append(entry := self._placed(each, epoch))
+            self._check(entry, batch_of(entry))
+            self._note_overtaken(range(first, self.end_offset), verdict)
+            yield entry
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
             # A copy ends with its last entry.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
@@ -164,6 +172,12 @@ class LogReplay:
                 f"WAL file {file}, which has offset {offset}, is missing"
                 + (f", as are {len(missing) - 1} more" if len(missing) > 1 else "")
             )
+
+    def _note_overtaken(self, offsets: range, verdict: Verdict | None) -> None:
+        if verdict is not None:
+            self.overtaken.append(offsets)
+            if verdict is not Verdict.APPEND:
+                self.overwriting.append(offsets)
 
     def _open(self) -> list[ProducerEntry]:
         return [each for each in self.producers.entries() if each.txn_first_offset is not None]

@@ -123,11 +123,15 @@ class Spool:
         """A log's batches in the order of their arrival, but each producer's in the order of its epochs and sequences."""
         return map(Undecided._make, self._database.execute(_UNDECIDED, (key,)))
 
-    def placed_files(self, key: LogKey | None) -> list[tuple[int, WalFileId]]:
-        """The files with batches in one log or in any, each with the term that placed them, in the order of terms."""
-        where = "" if key is None else "key = ? AND"
-        query = f"SELECT term, data FROM entry WHERE {where} stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
-        rows = self._database.execute(query, () if key is None else (key,))
+    def entries_with_terms(self, key: LogKey) -> Iterator[tuple[int, bytes]]:
+        """A log's batches and markers in order, each with the term that placed it."""
+        query = "SELECT term, data FROM entry WHERE key = ? ORDER BY first_offset"
+        return self._database.execute(query, (key,))
+
+    def placed_files(self) -> list[tuple[int, WalFileId]]:
+        """The files with batches in any log, each with the term that placed them, in the order of terms."""
+        query = f"SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
+        rows = self._database.execute(query)
         return [(term, coordinates_of(batch_of(entry)).file) for term, entry in rows]
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:

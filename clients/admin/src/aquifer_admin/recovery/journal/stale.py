@@ -1,52 +1,141 @@
-"""Recognises stored batches whose broker gave them up or died, and that acknowledged ones have overtaken since.
+"""Decides what becomes of stored batches that the mirror lacks, although it has later ones.
 
-A broker offers all its waiting batches with each request, and repeats it several times a second. So a new owner gets what
-a broker has stored before the takeover at once, or never.
+Their broker has probably failed before the commit. But it may have been cut off, and got through after the mirror's last round, so
+they may have been acknowledged. Such a batch is therefore left out only if it would undo a later write to a compacted topic.
 """
 
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from enum import Enum, auto
 from functools import cached_property
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_decompression import open_batch
+from aquifer_core.journal.entries import Kind, Marker, batch_of
 from aquifer_core.journal.generations import SEALING_TERM
 from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.placeholder import Coordinates, append_materialised, coordinates_of
 
+from aquifer_admin.recovery.clients import StoredFiles
 from aquifer_admin.recovery.journal.spool import Spool
 
+_SILENCE_MS: Final = 1_000
+"""A broker offers all its waiting batches several times within this time."""
 
-class StaleFiles:
-    """Judges the files that have batches which the mirror lacks."""
+
+class Verdict(Enum):
+    """What becomes of an overtaken batch."""
+
+    APPEND = auto()
+    OVERWRITE = auto()
+    """It is appended for the sake of other records, although it undoes later writes of some keys."""
+    LEAVE_OUT = auto()
+
+
+class _Placed(NamedTuple):
+    term: int
+    file: WalFileId
+    batch: RecordBatch
+
+
+class StaleBatches:
+    """Judges the batches that the mirror lacks."""
 
     def __init__(
-        self, spool: Spool, first_epochs: Mapping[int, int], files: Mapping[WalFileId, WalFile]
+        self,
+        spool: Spool,
+        first_epochs: Mapping[int, int],
+        files: Mapping[WalFileId, WalFile],
+        wal: StoredFiles,
     ) -> None:
         """`first_epochs` has the WAL epoch of each term's first round in the mirror."""
         self._spool = spool
         self._files = files
+        self._wal = wal
         owners = sorted(term for term in first_epochs if term > SEALING_TERM)
         self._takeovers = {term: first_epochs[term] for term in owners[1:]}
-        self._placed: tuple[LogKey | None, list[tuple[int, WalFileId]]] = (None, [])
 
-    def is_stale(self, key: LogKey, file: WalFileId) -> bool:
-        """Whether the log has a batch of a later file, which the file's broker would have preceded if it had still tried."""
-        if self._placed[0] != key:
-            self._placed = key, self._spool.placed_files(key)
-        return any(self._has_overtaken(term, other, file) for term, other in self._placed[1])
+    async def judge(self, key: LogKey, *, is_compacted: bool) -> dict[Coordinates, Verdict]:
+        """Returns a verdict for each overtaken batch of a log. Only those of a compacted one are read."""
+        batches = [RecordBatch(each.placeholder) for each in self._spool.undecided(key)]
+        if not batches:
+            return {}
+        placed = list(self._placed(key, min(coordinates_of(each).file.epoch for each in batches)))
+        verdicts: dict[Coordinates, Verdict] = {}
+        keys: dict[int, AbstractSet[bytes | None]] = {}
+        needed: set[tuple[int, int]] = set()
+        # A producer's later batch is refused without its earlier ones, so the last is judged first.
+        for batch in reversed(batches):
+            where, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
+            later = [each for each in placed if self._has_overtaken(each, where.file, batch)]
+            own = await self._keys(batch) if later and is_compacted else frozenset()
+            overwritten: set[bytes | None] = set()
+            for each in later if own else ():
+                if (offset := each.batch.base_offset) not in keys:
+                    keys[offset] = await self._keys(each.batch) - {None}
+                overwritten |= own & keys[offset]
+            is_spare = any(_is_restart(each.file, where.file) for each in later) or (
+                bool(own) and overwritten == own
+            )
+            if overwritten:
+                is_left_out = is_spare and producer not in needed
+                verdicts[where] = Verdict.LEAVE_OUT if is_left_out else Verdict.OVERWRITE
+            elif later:
+                verdicts[where] = Verdict.APPEND
+            if batch.producer_id >= 0 and not is_spare:
+                needed.add(producer)
+        return verdicts
 
-    def _has_overtaken(self, term: int, other: WalFileId, file: WalFileId) -> bool:
+    def _placed(self, key: LogKey, wal_epoch: int) -> Iterator[_Placed]:
+        """The mirrored batches from a WAL epoch on. Those of a transaction count once it is committed."""
+        undecided: defaultdict[int, list[_Placed]] = defaultdict(list)
+        for term, entry in self._spool.entries_with_terms(key):
+            if entry[0] == Kind.MARKER:
+                ended = undecided.pop((marker := Marker.decode(entry)).producer_id, ())
+                yield from ended if marker.commit else ()
+            elif (file := coordinates_of(batch := batch_of(entry)).file).epoch >= wal_epoch:
+                if batch.is_transactional:
+                    undecided[batch.producer_id].append(_Placed(term, file, batch))
+                else:
+                    yield _Placed(term, file, batch)
+
+    def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
+        """Whether the batch's broker would have preceded a placed one if it had still tried."""
+        term, other = placed.term, placed.file
+        if (stored := self._files.get(other)) is None or other.epoch < file.epoch:
+            return False
         is_later_owner = file.epoch <= self._takeovers.get(term, -1)
-        if other[1:3] == file[1:3]:
-            return is_later_owner and other.sequence > file.sequence
+        lead_ms = stored.created_ms - self._files[file].created_ms
         # A copy of the bucket may have times of its own, so they are never the only evidence.
-        stored = self._files.get(other)
-        if stored is None or other.epoch < file.epoch:
-            return False
-        if stored.created_ms <= self._files[file].created_ms:
-            return False
-        is_restarted = other.broker_id == file.broker_id and other.broker_epoch > file.broker_epoch
-        return is_restarted or (is_later_owner and self._last_terms.get(file[1:3], 0) < term)
+        is_late = lead_ms >= _SILENCE_MS and (
+            other.epoch > file.epoch
+            or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS
+        )
+        if other[1:3] == file[1:3]:
+            return other.sequence > file.sequence and (is_later_owner or is_late)
+        is_absent = is_later_owner and self._last_terms.get(file[1:3], 0) < term
+        return is_late or (lead_ms > 0 and (is_absent or _is_restart(other, file)))
+
+    async def _keys(self, placeholder: RecordBatch) -> AbstractSet[bytes | None]:
+        """Empty if the batch cannot be read."""
+        where, stored = coordinates_of(placeholder), bytearray()
+        try:
+            data = await self._wal.read(where.file, where.position, where.size_bytes)
+            append_materialised(stored, placeholder, data)
+            return {each.key for each in open_batch(RecordBatch(bytes(stored)))}
+        except (CorruptDataError, RemoteResourceNotFoundError):
+            return frozenset()
 
     @cached_property
     def _last_terms(self) -> dict[tuple[int, int], int]:
         """The last owner that each broker process is known to have reached."""
-        return {file[1:3]: term for term, file in self._spool.placed_files(None)}
+        return {file[1:3]: term for term, file in self._spool.placed_files()}
+
+
+def _is_restart(later: WalFileId, file: WalFileId) -> bool:
+    """A process that has been replaced acknowledges nothing more."""
+    return later.broker_id == file.broker_id and later.broker_epoch > file.broker_epoch

@@ -337,6 +337,7 @@ class KnownLog(_message.Message):
     TIMESTAMP_TYPE_FIELD_NUMBER: _builtins.int
     ACCEPTED_GAPS_FIELD_NUMBER: _builtins.int
     DECISIONS_FIELD_NUMBER: _builtins.int
+    IS_COMPACTED_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -349,6 +350,8 @@ class KnownLog(_message.Message):
     """The mirror has reached it."""
     timestamp_type: _builtins.str
     """The topic's `message.timestamp.type`; empty if it sets none."""
+    is_compacted: _builtins.bool
+    """The topic's `cleanup.policy` includes `compact`."""
     @_builtins.property
     def accepted_gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
         """Losses that an operator has accepted."""
@@ -368,10 +371,11 @@ class KnownLog(_message.Message):
         timestamp_type: _builtins.str = ...,
         accepted_gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
         decisions: _abc.Iterable[Global___Decision] | None = ...,
+        is_compacted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "is_compacted", b"is_compacted", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -54,6 +54,7 @@ class KnownLog:
     timestamp_type: str
     accepted_gaps: Sequence[Mapping[str, int]] = ()
     decisions: Sequence[Decision] = ()
+    is_compacted: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.config.topic import is_compacted_remotely, is_coordinated
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.journal.logs import ONLY_SHARD, LogKey, split_key
 from aquifer_core.journal.rounds import Head
@@ -82,6 +82,7 @@ def known_logs(
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
                     accepted_gaps=accepted[topic.topic_id, each.partition],
                     decisions=decided[topic_id, each.partition],
+                    is_compacted=is_compacted_remotely(topic.configs),
                 )
             )
     return logs
