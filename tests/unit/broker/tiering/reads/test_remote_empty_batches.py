@@ -12,7 +12,12 @@ from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, ManagerFet
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.channel import connect
 from fixtures.broker.empty_batches import offsets_of, replicate, segments_of
 from fixtures.manager.segments import Segment, put
@@ -43,6 +48,20 @@ class Tiered:
         log.update_highest_offset_in_remote_storage(offsets[-1])
         await log.apply_local_retention()
         assert log.local_log_start_offset == offsets[-1] + 1
+
+    async def lose(self, start_offset, *, is_listed):
+        metadata = self._bench.metadata
+        lost = await metadata.remote_log_segment_metadata(
+            self.log.topic_id_partition, 0, start_offset
+        )
+        await self._bench.storage.delete_log_segment_data(lost)
+        if not is_listed:
+            state = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+            await metadata.update_remote_log_segment_metadata(
+                RemoteLogSegmentMetadataUpdate(
+                    segment_id=lost.segment_id, event_timestamp_ms=1, state=state, broker_id=1
+                )
+            )
 
     async def fetch(self, request, deadline_s):
         self.asked.append(request.fetch_offset)
@@ -113,3 +132,16 @@ async def test_fetches_that_expire_on_a_slow_store_do_not_start_over(tiered):
         tiered.turns.release()
     assert offsets_of((await tiered.read(0)).records) == [3]
     assert tiered.asked == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+async def test_a_read_passes_a_gap_only_once_it_is_accepted(tiered, is_listed):
+    await tiered.fill("rr|rr|rr|r")
+    await tiered.lose(2, is_listed=is_listed)
+
+    tiered.log.losses.gaps = lambda: [Gap(0, 2, 4)]
+    with pytest.raises((OffsetOutOfRangeError, RemoteResourceNotFoundError)):
+        await tiered.read(2)
+
+    tiered.log.losses.gaps = lambda: [Gap(0, 2, 4, accepted=True)]
+    assert RecordBatch((await tiered.read(2)).records).last_offset == 3

@@ -64,7 +64,7 @@ class TieredRemoteLog:
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
         """Read remote records. If the caller is cancelled, the read continues and fills the cache.
 
-        As in the local log, empty batches at the start are skipped unless no records follow. A recorded gap reads as a filler.
+        As in the local log, empty batches at the start are skipped unless no records follow. An accepted gap reads as a filler.
 
         Raises:
             QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
@@ -80,7 +80,8 @@ class TieredRemoteLog:
             is_unlisted = isinstance(error, OffsetOutOfRangeError)
             offset = int(error.metadata.get("offset", -1)) if is_unlisted else -1
             offset = max(offset, request.fetch_offset)
-            if (gap := log.losses.gap_at(offset)) is None:
+            # Until the loss is accepted the object may arrive, and a consumer that had passed it would not return.
+            if (gap := log.losses.gap_at(offset)) is None or not gap.accepted:
                 if not is_unlisted:  # the audit reports those
                     log.losses.note_unreadable(offset, error.message)
                 raise
