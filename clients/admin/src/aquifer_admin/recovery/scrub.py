@@ -6,7 +6,10 @@ from dataclasses import replace
 from aquifer.common.v1.health_pb2 import Gap
 from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
+from aquifer_core.errors import PreconditionError
 from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin.apache.lookup import find_apache_topic
@@ -15,6 +18,7 @@ from aquifer_admin.recovery.apache_scrub import scrub_apache
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.journal.mirror_scrub import scrub_mirror
 from aquifer_admin.recovery.losses import TopicLosses
+from aquifer_admin.recovery.replica_logs import only_on_followers
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.segments.lookup import deleted_partition, manager_for
 from aquifer_admin.services.connection import Session
@@ -27,7 +31,7 @@ async def scrub_topic(
     """Scrubs one partition, or all.
 
     Raises:
-        PreconditionError: a loss is to be accepted while objects may only seem lost.
+        PreconditionError: a loss is to be accepted while objects may only seem lost, or while a follower has the records.
         AquiferError: the topic does not exist, or every partition failed.
     """
     snapshot = await session.metadata.snapshot()
@@ -43,6 +47,7 @@ async def scrub_topic(
     losses = TopicLosses(session, snapshot, topic, map(tip_from_pb, partitions))
     if options.accept_loss:
         await losses.require_right_store()
+        await _require_no_better_replica(session, snapshot, topic, partitions, options)
     wal = None
     if may_have_placeholders(topic.configs):
         wal = await losses.damaged_files(shallow=options.shallow)
@@ -61,6 +66,35 @@ async def scrub_topic(
     return replace(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
     )
+
+
+async def _require_no_better_replica(
+    session: Session,
+    snapshot: ClusterSnapshot,
+    topic: Topic,
+    partitions: Sequence[TopicIdPartition],
+    options: ScrubOptions,
+) -> None:
+    """Only leaders copy segments, so a follower must lead before what it alone has can be healed."""
+    if is_coordinated(topic.configs):
+        return
+    if not (held := await only_on_followers(session, snapshot, topic, partitions)):
+        return
+    numbers = {number for number, _, _ in held}
+    suspects = [each for each in partitions if each.partition in numbers]
+    looking = replace(options, heal=False, accept_loss=False)
+    lost = [
+        (number, range(each.segment.start_offset, each.segment.end_offset + 1))
+        for number, each in (await _scrub_segments(session, suspects, looking)).findings
+        if each.action in ("missing", "corrupt") and not each.remedy
+    ]
+    for number, broker_id, local in sorted(held, key=lambda each: each[2].start):
+        for offsets in (each for partition, each in lost if partition == number):
+            if shared := range(max(local.start, offsets.start), min(local.stop, offsets.stop)):
+                raise PreconditionError(
+                    f"no loss is accepted, because broker {broker_id} still has offsets {offsets_text(shared)} of"
+                    f" {topic.name}-{number} on its disk; make it the leader (docs/operate/recovery.md#lost-objects), and repeat"
+                )
 
 
 async def _scrub_segments(

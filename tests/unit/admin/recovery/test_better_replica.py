@@ -1,0 +1,72 @@
+"""No loss is accepted while a follower has the records."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+from aquifer.broker.v1.broker_log_service_pb2 import DescribeLogsResponse
+from aquifer.common.v1.partition_pb2 import TopicIdPartition
+from aquifer.manager.v1.remote_log_manager_service_pb2 import TaskAction
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
+from aquifer_admin.recovery import scrub
+from aquifer_admin.recovery.replica_logs import read_lineages
+from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
+from aquifer_core.errors import PreconditionError, UnavailableError
+from aquifer_core.leader_epoch import LeaderEpochEntry
+
+WHERE = TopicIdPartition(topic="t", topic_id="id")
+TOPIC = Topic(name="t", topic_id="id", partitions=[{"leader": 1, "replicas": [1, 2]}])
+SNAPSHOT = ClusterSnapshot(
+    topics=[TOPIC],
+    brokers=[{"broker_id": n, "alive": True, "broker_log_address": str(n)} for n in (1, 2)],
+)
+
+
+def session_with(*local_starts):
+    """Broker 1 leads. One without a local start does not answer."""
+
+    async def snapshot():
+        return SNAPSHOT
+
+    def broker(address):
+        async def describe_logs(logs):
+            if (start := local_starts[int(address) - 1]) is None:
+                raise UnavailableError("it is down")
+            log = {
+                "topic_id_partition": logs[0].topic_id_partition,
+                "leader": address == "1",
+                "local_log_start_offset": start,
+                "high_watermark": 50,
+                "leader_epochs": [{"epoch": int(address), "start_offset": 0}],
+            }
+            return DescribeLogsResponse(logs=[log])
+
+        return SimpleNamespace(describe_logs=describe_logs)
+
+    return SimpleNamespace(broker=broker, metadata=SimpleNamespace(snapshot=snapshot))
+
+
+@pytest.mark.parametrize(
+    ("follower_start", "remedy", "kept"),
+    [(0, "", "10-19"), (15, "", "15-19"), (20, "", ""), (None, "", ""), (0, "copy_again", "")],
+)
+async def test_the_refusal_names_the_follower_and_its_offsets(
+    monkeypatch, follower_start, remedy, kept
+):
+    async def look(_session, _partitions, options):
+        assert not options.heal
+        segment = {"start_offset": 10, "end_offset": 19}
+        lost = TaskAction(action="missing", remedy=remedy, segment=segment)
+        return Scrubbed(findings=[(0, lost)], errors=[], truncated=[])
+
+    monkeypatch.setattr(scrub, "_scrub_segments", look)
+    options = ScrubOptions(heal=True, accept_loss=True, shallow=False, timeout_s=1)
+    refused = pytest.raises(PreconditionError, match=f"broker 2 still has offsets {kept} of t-0")
+    with refused if kept else nullcontext():
+        session = session_with(30, follower_start)
+        await scrub._require_no_better_replica(session, SNAPSHOT, TOPIC, [WHERE], options)
+
+
+async def test_a_lineage_comes_from_the_leader():
+    assert await read_lineages(session_with(0, 0), [WHERE]) == {("id", 0): [LeaderEpochEntry(1, 0)]}
+    assert not await read_lineages(session_with(None, 0), [WHERE])
