@@ -8,6 +8,7 @@ import socket
 
 import builders
 import pytest
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import (
@@ -356,3 +357,20 @@ async def test_the_sweep_keeps_data_without_a_manifest_that_may_be_the_only_copy
     await store.close()
     logs = {tmp_path / "store" / ObjectKeys().of(each).log for each in kept}
     assert set(services.files(".log")) == logs
+
+
+async def test_the_sweep_keeps_data_whose_offsets_a_rebuild_has_given_again(
+    services, metadata_channel, tmp_path
+):
+    async with services.storage() as storage:
+        late = await copied(storage, builders.segment())
+        services.files(".manifest")[0].unlink()
+        newer = builders.segment(partition=late.topic_id_partition, leader_epoch=EPOCH_GAP)
+        await services.metadata.add_remote_log_segment_metadata(newer.metadata)
+        await services.move(
+            await copied(storage, newer), RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        )
+    store, view = FilesystemObjectStore(tmp_path / "store"), GrpcMetadataView(metadata_channel)
+    await LeftoverSweeper(store, store, ObjectKeys(), older_than_s=-60, metadata=view).sweep()
+    await store.close()
+    assert tmp_path / "store" / ObjectKeys().of(late).log in services.files(".log")

@@ -1,12 +1,16 @@
 """A rebuild from a store in which some objects have not arrived."""
 
+from dataclasses import replace
+
 import builders
 import pytest
 from aquifer_admin.commands.metadata import _report
 from aquifer_admin.recovery.recorded_gaps import find_arrived
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.filler import filler
 from aquifer_core.journal.placeholder import coordinates_of
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.segment import SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
@@ -130,3 +134,30 @@ async def test_the_text_names_the_missing_object_and_how_far_the_partition_got(l
     console.print(_report(await lost.rebuild(), applied=True).body)
     text = console.export_text()
     assert all(each in text for each in ("late.log", "READABLE UNTIL", "5-9"))
+
+
+@pytest.mark.parametrize("seen_by", ["the leader", "a later segment"])
+@pytest.mark.parametrize("start", [5, 0], ids=["copy", "merge"])
+async def test_a_segment_whose_offsets_were_given_again_stays_out_of_metadata(lost, seen_by, start):
+    async def lineages(_):
+        epochs = [LeaderEpochEntry(0, 0), LeaderEpochEntry(EPOCH_GAP, 5)]
+        return {(str(TIERED.topic_id), 0): epochs}
+
+    lost.bucket.tier(0, 4, TIERED)
+    await lost.rebuild()
+    lost.bucket.tier(start, 9, TIERED, rewrite=None if start else SegmentRewrite(generation=1))
+    expected = [(0, 4)]
+    if seen_by == "the leader":
+        lost.database.live_brokers, lost.clients = [1], replace(lost.clients, lineages=lineages)
+    else:
+        lost.lose_database()
+        lost.bucket.tier(5, 6, TIERED, segment_leader_epochs={EPOCH_GAP: 5})
+        expected.append((5, 6))
+
+    report = _report(await lost.rebuild(), applied=True).document
+
+    assert await served(lost, TIERED) == expected
+    assert [(x["offsets"], x["action"]) for x in report["unused_segments"]] == [
+        (f"{start}-9", "late")
+    ]
+    assert not lost.database.gaps

@@ -201,6 +201,8 @@ async def confirm(
         summary = f"Expiration resumed for {len(resumed)} of {len(paused)} topics."
     else:
         summary = "Expiration is still paused. Correct retention with `aquifer topics alter TOPIC --set retention.ms=DURATION`, then repeat with --apply."
+        if found.frees_wal_files:
+            summary += " That also frees the WAL files and mirror objects from before the rebuild. Any that have arrived since are in no log, so copy them first."
     return Report(
         document={"ok": not failed, "applied": write, "resumed": resumed, "partitions": rows},
         body=stacked(table("Retention deletes", _EXPIRING, rows), summary),
@@ -228,7 +230,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         _unused_row(key, each)
         for key, segments in planned.items()
         for each in segments
-        if each.is_lacking or each.stored.missing_keys
+        if each.is_lacking or each.stored.missing_keys or each.action is Action.LATE
     ]
     stale = [each for each in logs if each["stale_files"]]
     overtaken = [each for each in logs if each["overtaken"]]
@@ -322,6 +324,8 @@ def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
         "missing_keys": missing,
         "cause": f"missing or of another size: {', '.join(missing)}"
         if missing
+        else "it has arrived after its offsets were given to other records, and stays in the store"
+        if segment.action is Action.LATE
         else "it could return a key that compaction has erased",
     }
 

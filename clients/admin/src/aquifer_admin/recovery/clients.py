@@ -13,6 +13,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.store import JournalMirror, JournalStore
 
+from aquifer_admin.recovery.replica_logs import Lineages, ReadLineages, read_lineages
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.storage import Storage
@@ -31,6 +32,10 @@ class StoredFiles(Protocol):
         """Exactly `size` bytes of a file's batches."""
 
 
+async def _no_lineages(_: object) -> Lineages:
+    return {}
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Clients:
     """`mirror_of` takes a cluster id, and `files_of` a WAL namespace."""
@@ -40,6 +45,7 @@ class Clients:
     journal: JournalStore
     mirror_of: Callable[[str], JournalMirror]
     files_of: Callable[[str], StoredFiles]
+    lineages: ReadLineages = _no_lineages
 
     @classmethod
     def of(cls, session: Session) -> Self:
@@ -51,4 +57,5 @@ class Clients:
             journal=GrpcJournalStore(metadata.connection),
             mirror_of=partial(GrpcJournalMirror, storage.connection),
             files_of=partial(GrpcWalStore, storage.connection),
+            lineages=partial(read_lineages, session),
         )

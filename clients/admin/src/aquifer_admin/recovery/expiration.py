@@ -8,6 +8,7 @@ from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
@@ -34,11 +35,12 @@ class Expiring:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Confirmation:
-    """The topics that were paused, those that no longer are, and the partitions of the former."""
+    """The topics that were paused, those that no longer are, and the partitions of the former. A coordinated one `frees_wal_files`."""
 
     paused: Sequence[str]
     resumed: Sequence[str]
     partitions: Sequence[Expiring]
+    frees_wal_files: bool = False
 
 
 async def confirm(
@@ -68,7 +70,10 @@ async def confirm(
     for name in resumed:
         await resume(session, name)
     return Confirmation(
-        paused=[each.name for each in paused], resumed=resumed, partitions=partitions
+        paused=[each.name for each in paused],
+        resumed=resumed,
+        partitions=partitions,
+        frees_wal_files=any(is_coordinated(each.configs) for each in paused),
     )
 
 

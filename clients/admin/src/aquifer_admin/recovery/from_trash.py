@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer.common.v1.segment_pb2 import StoredSegment
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer_core.cluster_metadata.gaps import Gap, merged, without
+from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -168,6 +168,11 @@ async def restore_segments(
     for each in (each for plans in planned.values() for each in plans):
         if each.action in (Action.SUPERSEDED, Action.HOLD):
             await session.storage.delete_log_segment_data(metadata=each.metadata)
+        if each.action is Action.HOLD:
+            failures.append(
+                f"offsets {offsets_text(each.offsets)} of partition {each.metadata.segment_id.topic_id_partition.partition}:"
+                f" they could return an erased key, and are deleted again; see `aquifer trash list {shell_arguments(new_name)}`"
+            )
     partitions = _partitions(planned)
     if partitions and not target.kafka_cluster_id:
         await _create(session, new_name, target.topic_id, partitions)

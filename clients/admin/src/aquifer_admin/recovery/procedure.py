@@ -246,6 +246,7 @@ class _Run:
             offline=self._plan.offline,
             replaces_topic=replaces_topic,
             accepted=self._plan.accepted,
+            lineages=self._clients.lineages,
         )
 
     async def add_segments(self) -> None:
@@ -265,6 +266,7 @@ class _Run:
                 self._plan.segments,
                 offline=self._plan.offline,
                 accepted=self._plan.accepted,
+                lineages=self._clients.lineages,
             )
             self._refused = await write_segments(self._metadata, again, self._progress)
 
@@ -286,6 +288,7 @@ class _Run:
                 offline=True,
                 replaces_topic=True,
                 accepted=self._plan.accepted,
+                lineages=self._clients.lineages,
             )
             if not self._is_restored:
                 return _recorded(again, ())

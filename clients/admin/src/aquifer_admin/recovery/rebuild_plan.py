@@ -8,7 +8,9 @@ from typing import Final
 
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import merged, without
+from aquifer_core.leader_epoch import LeaderEpochEntry
 
+from aquifer_admin.recovery.late_segments import late_segments
 from aquifer_admin.recovery.segment_choice import Choice, choose_segments
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
@@ -41,6 +43,8 @@ class Action(StrEnum):
     """Its data has not arrived, and nothing else has its offsets: record it, so that they are not given again."""
     HOLD = "hold"
     """It cannot be used, and nothing else has some of its offsets: leave it in the store."""
+    LATE = "late"
+    """It has arrived after a rebuild gave its offsets to other records: leave it in the store. Expiration would delete it if it were recorded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +110,7 @@ def plan_partition(
     *,
     offline: bool = False,
     accepted: Sequence[range] = (),
+    lineage: Sequence[LeaderEpochEntry] | None = None,
 ) -> list[PlannedSegment]:
     """Plans an action for each of the stored segments of one partition, in the order of their start offsets.
 
@@ -114,18 +119,21 @@ def plan_partition(
         known: the partition's segments in metadata.
         offline: no broker node is running, so the database may be a backup and its rows out of date.
         accepted: the partition's accepted gaps.
+        lineage: the leader's epochs, or empty to rely on those of the segments. With None, no segment is late.
     """
     rows = {each.segment_id.id: each for each in known}
     kept = [each for each in known if each.state == FINISHED]
     if offline:
         stored_ids = {each.metadata.segment_id.id for each in stored}
         kept = [each for each in kept if each.segment_id.id in stored_ids]
+    late = set() if lineage is None else late_segments(stored, kept, rows.keys(), lineage)
     new = [
         each.metadata
         for each in stored
         if (row := rows.get(each.metadata.segment_id.id)) is None
         or (offline and row.state == STARTED)
     ]
+    new = [each for each in new if each.segment_id.id not in late]
     choice = choose_segments(stored, kept, new, accepted, offline=offline)
     new_ids = {each.segment_id.id for each in new}
     kept = [each for each in kept if each.segment_id.id in choice.used]
@@ -134,7 +142,9 @@ def plan_partition(
     for each in sorted(stored, key=_longest_first):
         metadata, name = each.metadata, each.metadata.segment_id.id
         row = rows.get(name)
-        if name not in choice.used and name in new_ids:
+        if name in late:
+            action = Action.LATE
+        elif name not in choice.used and name in new_ids:
             action = _for_unused(each, choice, has_row=row is not None)
         elif row is not None:
             # Metadata retires a finished one when its replacement is finished. A running manager knows its own.

@@ -25,6 +25,7 @@ from aquifer_admin.recovery.rebuild_plan import (
     by_partition,
     plan_partition,
 )
+from aquifer_admin.recovery.replica_logs import ReadLineages
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.storage import Storage
 
@@ -79,10 +80,11 @@ async def plan_segments(
     offline: bool = False,
     replaces_topic: bool = False,
     accepted: AcceptedGaps | None = None,
+    lineages: ReadLineages | None = None,
 ) -> PlannedSegments:
     """Plans an action for each stored segment, by partition.
 
-    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty.
+    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty. Only with `lineages` can a segment be late.
     """
 
     async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:
@@ -96,10 +98,23 @@ async def plan_segments(
     stored = by_partition(segments)
     keys = sorted(stored)
     known = await in_parallel(map(read_known, keys))
+    epochs = None
+    if lineages is not None:
+        unknown = [
+            _partition(key)
+            for key, rows in zip(keys, known, strict=True)
+            if {x.metadata.segment_id.id for x in stored[key]} - {x.segment_id.id for x in rows}
+        ]
+        epochs = {} if offline or not unknown else await lineages(unknown)
     now_ms = time.time_ns() // 1_000_000
     return {
         key: plan_partition(
-            stored[key], rows, now_ms, offline=offline, accepted=(accepted or {}).get(key[1:], ())
+            stored[key],
+            rows,
+            now_ms,
+            offline=offline,
+            accepted=(accepted or {}).get(key[1:], ()),
+            lineage=None if epochs is None else epochs.get(key[1:], ()),
         )
         for key, rows in zip(keys, known, strict=True)
     }

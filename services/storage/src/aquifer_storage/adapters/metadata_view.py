@@ -14,6 +14,7 @@ from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreService
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError, RemoteResourceNotFoundError
@@ -167,7 +168,10 @@ class GrpcMetadataView:
         return bool(events) and events[-1].to_state == _LIVE
 
     async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
-        """Its end is unknown, so every later offset of the partition counts."""
+        """Its end is unknown, so every later offset of the partition counts.
+
+        So is its leader epoch. If its first offset was written after a rebuild, that may have given the offset a second time.
+        """
         history = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         if (await call_unary(self._log.GetSegmentHistory, history)).events:
             return False
@@ -182,7 +186,7 @@ class GrpcMetadataView:
                 range(each.start_offset, each.end_offset + 1)
                 async for page in pages
                 for each in page.segments
-                if each.state == _LIVE
+                if each.state == _LIVE and not _is_written_after_rebuild(each, start_offset)
             ]
             request = log_pb.GetEarliestLogOffsetRequest(topic_id_partition=where)
             held.append(range((await call_unary(self._log.GetEarliestLogOffset, request)).offset))
@@ -190,6 +194,13 @@ class GrpcMetadataView:
             return False  # the partition's deletion has finished
         end_offset = max(start_offset + 1, *(each.stop for each in held))
         return bool(without([range(start_offset, end_offset)], held))
+
+
+def _is_written_after_rebuild(segment: segment_pb2.RemoteLogSegmentMetadata, offset: int) -> bool:
+    return offset <= segment.end_offset and any(
+        epoch >= EPOCH_GAP and start <= offset
+        for epoch, start in segment.segment_leader_epochs.items()
+    )
 
 
 def _binding(response: pb.GetStoreBindingResponse) -> StoreBinding | None:
