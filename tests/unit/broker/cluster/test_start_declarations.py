@@ -69,3 +69,24 @@ async def test_an_outage_delays_the_declaration_but_not_the_deletion():
         is_up.set()
 
         assert await eventually(lambda: recorded) == [(WHERE, 9)]
+
+
+async def test_a_declaration_outlives_a_restart_during_an_outage(tmp_path):
+    sent = []
+
+    async def fail(_):
+        raise UnavailableError("the metadata service is down")
+
+    async def send(starts):
+        sent.extend(starts)
+
+    before = StartDeclarations(fail, directory=tmp_path)
+    async with before.loop:
+        await before.declare([(WHERE, 5)])
+        await before.declare([(WHERE, 7)])
+    [path] = tmp_path.iterdir()
+    path.write_bytes(path.read_bytes() + b"\ntorn \xff")
+
+    async with StartDeclarations(send, directory=tmp_path).loop:
+        await eventually(lambda: not path.exists())
+    assert sent == [(WHERE, 7)]

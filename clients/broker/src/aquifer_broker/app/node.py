@@ -168,7 +168,7 @@ class BrokerNode:
         await enter(ClusterWatch(metadata, self.view, on_replaced=self._database_replaced))
         # Retention runs while logs are being opened, so the dynamic settings must already apply.
         dynamic = DynamicConfig(self.config, self.view)
-        declare = await parts.start_declarations(starting, channel)
+        declare = await parts.start_declarations(starting, channel, self.config)
         logs = await enter(
             parts.log_manager(
                 dynamic.current(), self.view.cluster_id or "", self._clock, declare, channel

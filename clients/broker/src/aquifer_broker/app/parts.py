@@ -71,11 +71,14 @@ class Coordinators:
     transactions: Transactions
 
 
-async def start_declarations(starting: AsyncExitStack, channel: Channel | None) -> DeclareStarts:
+async def start_declarations(
+    starting: AsyncExitStack, channel: Channel | None, config: BrokerConfig
+) -> DeclareStarts:
     """How this broker tells the audit of the records that it deletes."""
     if channel is None:
         return declare_nothing
-    declarations = StartDeclarations(partial(declare_log_starts, channel))
+    directory = None if config.is_stateless else config.log_dirs[0]
+    declarations = StartDeclarations(partial(declare_log_starts, channel), directory=directory)
     await starting.enter_async_context(declarations.loop)
     return declarations.declare
 

@@ -1,30 +1,41 @@
 """Tells the metadata service which records this broker is about to delete on purpose."""
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 from typing import Final
 
-from aquifer_core.ids import TopicIdPartition
+import structlog
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE
 from aquifer_rpc.process.supervised import SupervisedLoop
+
+logger = structlog.get_logger(__name__)
 
 Send = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
 
 _WAIT_S: Final = 3.0
+_FILE: Final = "undeclared-log-starts"
 
 
 class StartDeclarations:
     """Declares log starts, many in one call. The owner enters `loop`.
 
     An outage of the metadata service must not fill the disks, so callers then go on, and the declaration follows later.
+    Until then it is kept in a file in `directory`, so that it outlives a restart.
     """
 
-    def __init__(self, send: Send, *, wait_s: float = _WAIT_S) -> None:
+    def __init__(
+        self, send: Send, *, wait_s: float = _WAIT_S, directory: Path | None = None
+    ) -> None:
         self._send = send
         self._wait_s = wait_s
-        self._pending: dict[TopicIdPartition, int] = {}
+        self._path = directory / _FILE if directory else None
+        self._pending = _read(self._path) if self._path else {}
         self._next_round = asyncio.Event()
         self._is_behind = False
         self.loop = SupervisedLoop(
@@ -43,6 +54,8 @@ class StartDeclarations:
             with suppress(TimeoutError):
                 await asyncio.wait_for(ended.wait(), self._wait_s)
             self._is_behind |= not ended.is_set()
+        if self._path and (left := [each for each in starts if each[0] in self._pending]):
+            await asyncio.to_thread(_append, self._path, left)
 
     async def _deliver(self) -> None:
         ended, self._next_round = self._next_round, asyncio.Event()
@@ -58,5 +71,31 @@ class StartDeclarations:
             raise
         else:
             self._is_behind = False
+            if self._path and not self._pending:
+                with suppress(OSError):
+                    self._path.unlink()
         finally:
             ended.set()
+
+
+def _append(path: Path, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
+    """Each line begins with its line break, so that a torn one spoils no other."""
+    try:
+        with path.open("a") as file:
+            file.writelines(f"\n{x.topic_id} {x.topic} {x.partition} {at}" for x, at in starts)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        logger.warning("log_starts_not_saved", path=str(path), error=str(error))
+
+
+def _read(path: Path) -> dict[TopicIdPartition, int]:
+    """What cannot be read costs only a false finding of the audit."""
+    starts: dict[TopicIdPartition, int] = {}
+    with suppress(OSError):
+        for line in path.read_text(errors="replace").splitlines():
+            with suppress(ValueError, AquiferError):
+                topic_id, topic, number, offset = line.split()
+                where = TopicIdPartition(KafkaUuid.parse(topic_id), topic, int(number))
+                starts[where] = max(int(offset), starts.get(where, 0))
+    return starts
