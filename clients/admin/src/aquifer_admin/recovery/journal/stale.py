@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from enum import Enum, auto
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
@@ -25,6 +25,7 @@ from aquifer_admin.recovery.journal.spool import Spool
 
 _SILENCE_MS: Final = 1_000
 """A broker offers all its waiting batches several times within this time."""
+_CACHED_FILES: Final = 64
 
 
 class Verdict(Enum):
@@ -61,18 +62,13 @@ class StaleBatches:
 
     async def judge(self, key: LogKey, *, is_compacted: bool) -> dict[Coordinates, Verdict]:
         """Returns a verdict for each overtaken batch of a log. Only those of a compacted one are read."""
-        batches = [RecordBatch(each.placeholder) for each in self._spool.undecided(key)]
-        if not batches:
-            return {}
-        placed = list(self._placed(key, min(coordinates_of(each).file.epoch for each in batches)))
+        overtaken, needed = self._overtaken(key)
         verdicts: dict[Coordinates, Verdict] = {}
         keys: dict[int, AbstractSet[bytes | None]] = {}
-        needed: set[tuple[int, int]] = set()
         # A producer's later batch is refused without its earlier ones, so the last is judged first.
-        for batch in reversed(batches):
+        for batch, later in reversed(overtaken):
             where, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
-            later = [each for each in placed if self._has_overtaken(each, where.file, batch)]
-            own = await self._keys(batch) if later and is_compacted else frozenset()
+            own = await self._keys(batch) if is_compacted else frozenset()
             overwritten: set[bytes | None] = set()
             for each in later if own else ():
                 if (offset := each.batch.base_offset) not in keys:
@@ -84,11 +80,43 @@ class StaleBatches:
             if overwritten:
                 is_left_out = is_spare and producer not in needed
                 verdicts[where] = Verdict.LEAVE_OUT if is_left_out else Verdict.OVERWRITE
-            elif later:
+            else:
                 verdicts[where] = Verdict.APPEND
             if batch.producer_id >= 0 and not is_spare:
                 needed.add(producer)
         return verdicts
+
+    def _overtaken(
+        self, key: LogKey
+    ) -> tuple[list[tuple[RecordBatch, list[_Placed]]], set[tuple[int, int]]]:
+        """The overtaken batches with those that passed them, and the ids and epochs of the others' producers."""
+        stored = (RecordBatch(each.placeholder) for each in self._spool.undecided(key))
+        oldest = min((coordinates_of(each).file.epoch for each in stored), default=None)
+        if oldest is None or not (placed := list(self._placed(key, oldest))):
+            return [], set()
+
+        @lru_cache(maxsize=_CACHED_FILES)
+        def newer_than(file: WalFileId) -> list[_Placed]:
+            time_ms = self._files[file].created_ms
+            return [
+                each
+                for each in placed
+                if each.file in self._files
+                and (
+                    each.file.sequence > file.sequence
+                    if each.file[1:3] == file[1:3]
+                    else self._files[each.file].created_ms > time_ms
+                )
+            ]
+
+        overtaken, producers = [], set()
+        for undecided in self._spool.undecided(key):
+            file = coordinates_of(batch := RecordBatch(undecided.placeholder)).file
+            if later := [x for x in newer_than(file) if self._has_overtaken(x, file, batch)]:
+                overtaken.append((batch, later))
+            elif batch.producer_id >= 0:
+                producers.add((batch.producer_id, batch.producer_epoch))
+        return overtaken, producers
 
     def _placed(self, key: LogKey, wal_epoch: int) -> Iterator[_Placed]:
         """The mirrored batches from a WAL epoch on. Those of a transaction count once it is committed."""
@@ -104,21 +132,21 @@ class StaleBatches:
                     yield _Placed(term, file, batch)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
-        """Whether the batch's broker would have preceded a placed one if it had still tried."""
+        """Whether the batch's broker would have preceded a newer one if it had still tried."""
         term, other = placed.term, placed.file
-        if (stored := self._files.get(other)) is None or other.epoch < file.epoch:
+        if other.epoch < file.epoch:
             return False
         is_later_owner = file.epoch <= self._takeovers.get(term, -1)
-        lead_ms = stored.created_ms - self._files[file].created_ms
+        lead_ms = self._files[other].created_ms - self._files[file].created_ms
         # A copy of the bucket may have times of its own, so they are never the only evidence.
         is_late = lead_ms >= _SILENCE_MS and (
             other.epoch > file.epoch
             or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS
         )
         if other[1:3] == file[1:3]:
-            return other.sequence > file.sequence and (is_later_owner or is_late)
+            return is_later_owner or is_late
         is_absent = is_later_owner and self._last_terms.get(file[1:3], 0) < term
-        return is_late or (lead_ms > 0 and (is_absent or _is_restart(other, file)))
+        return is_late or is_absent or _is_restart(other, file)
 
     async def _keys(self, placeholder: RecordBatch) -> AbstractSet[bytes | None]:
         """Empty if the batch cannot be read."""
