@@ -1,5 +1,6 @@
 """A deleted segment keeps its data for the grace period, can be given to another topic meanwhile, and then leaves without a trace."""
 
+import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
@@ -217,7 +218,7 @@ async def test_a_restored_segment_can_go_through_the_trash_again(store):
     assert (await store.purge(), await store.keys()) == (1, [])
 
 
-@pytest.mark.parametrize("number", range(7))
+@pytest.mark.parametrize("number", range(8))
 async def test_an_interrupted_restore_is_completed_by_repeating_it(store, number):
     await store.trashed()
     recover = store.fail_request(number)
@@ -232,7 +233,7 @@ async def test_an_interrupted_restore_is_completed_by_repeating_it(store, number
     await store.assert_readable(restored)
 
 
-@pytest.mark.parametrize(("number", "is_restored"), [(5, False), (6, True)])
+@pytest.mark.parametrize(("number", "is_restored"), [(5, False), (6, False), (7, True)])
 async def test_a_restore_that_is_never_repeated_keeps_the_data_only_if_it_wrote_its_manifest(
     store, number, is_restored
 ):
@@ -250,6 +251,86 @@ async def test_a_restore_that_is_never_repeated_keeps_the_data_only_if_it_wrote_
         await store.assert_readable(listed[0])
     else:
         assert await store.keys() == []
+
+
+@pytest.mark.parametrize("was_restored", [False, True])
+@pytest.mark.parametrize("stalled", ["put", "delete"])
+async def test_a_deletion_that_stalls_until_after_a_restore_takes_nothing_from_it(
+    store, stalled, was_restored
+):
+    if was_restored:
+        await store.trashed()
+        metadata = (await store.restore(name="first"))[0].metadata
+    else:
+        metadata = await copied(store.process(), SEGMENT)
+    has_stalled, goes_on = asyncio.Event(), asyncio.Event()
+
+    async def before(operation, _key):
+        if operation == stalled and not has_stalled.is_set():
+            has_stalled.set()
+            await goes_on.wait()
+
+    store.objects.before = before
+    late = asyncio.create_task(store.process().delete_log_segment_data(metadata))
+    await has_stalled.wait()
+    await store.process().delete_log_segment_data(metadata)
+    [restored] = await store.restore(metadata.topic_id_partition)
+    goes_on.set()
+    await late
+
+    refusals = await store.restore(metadata.topic_id_partition, "twice")
+    assert all("it was restored as back-" in str(each) for each in refusals)
+    store.pass_days(3)
+    assert (await store.purge(), await store.sweep()) == (0, 0)
+    await store.assert_readable(restored)
+    await store.process().delete_log_segment_data(restored.metadata)
+    store.pass_days(3)
+    assert (await store.purge(), await store.keys()) == (1, [])
+
+
+async def test_a_manifest_that_returns_does_not_own_the_data_that_it_has_passed_on(store):
+    """As in a replica of the bucket that has missed its deletion."""
+    await store.trashed()
+    [first] = await store.restore()
+    manifest = await store.files.get(key := KEYS.of(first.metadata).manifest)
+    await store.process().delete_log_segment_data(first.metadata)
+    [second] = await store.restore(first.metadata.topic_id_partition, "again")
+    await store.files.put(key, manifest)
+
+    store.disposal = Disposal()
+    await store.process().delete_log_segment_data(first.metadata)
+
+    await store.assert_readable(second)
+
+
+async def test_the_grace_period_counts_from_the_deletion_that_succeeded(store):
+    storage = store.process()
+    metadata = await copied(storage, SEGMENT)
+    recover = store.fail_request(2)
+    with pytest.raises(RemoteStorageUnavailableError):
+        await storage.delete_log_segment_data(metadata)
+    recover()
+    store.pass_days(2)
+    await storage.delete_log_segment_data(metadata)
+
+    assert await store.purge() == 0
+
+    assert KEYS.of(metadata).log in await store.keys()
+    store.pass_days(2)
+    assert (await store.purge(), await store.keys()) == (1, [])
+
+
+async def test_emptying_does_not_wait_for_a_restore_that_was_given_up(store):
+    await store.trashed()
+    recover = store.fail_request(5)
+    with pytest.raises(RemoteStorageUnavailableError):
+        await store.restore()
+    recover()
+
+    purge = TrashPurge(store.objects, store, KEYS, store.clock)
+
+    assert (await purge.erase(store.entries.of_topic()))[0] == 1
+    assert await store.keys() == []
 
 
 async def test_an_interrupted_deletion_loses_nothing_to_the_purge(store):

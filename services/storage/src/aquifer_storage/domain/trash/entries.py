@@ -2,25 +2,33 @@
 
 An entry holds the manifest of a deleted segment, whose data objects stay where they are. Its key is the segment's own below
 `_aquifer/trash/`, followed by all that a listing or a purge needs, so that neither has to read it.
+
+A pin in the same folder names the restored segment that uses a deleted one's data. The mark at the manifest key does not suffice,
+because a deletion that arrives late removes whatever is at that key.
 """
 
 import re
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 
+from aquifer_storage.domain.manifest.codec import encode_restored, restored_as
 from aquifer_storage.domain.object_key import (
     INTERNAL_FOLDER,
     LOG_SUFFIX,
     ObjectKeys,
     SegmentKeys,
     keys_of_base,
+    keys_of_manifest,
 )
 from aquifer_storage.domain.ports import ObjectStore
 
 _FOLDER: Final = INTERNAL_FOLDER + "trash/"
+_PIN: Final = "-restored"
+"""It sorts right before the entries of its segment."""
 _NAME: Final = re.compile(
     r"(?P<base>.+/(?P<start>[0-9]{20})-[\w-]{22})\.(?P<end>[0-9]{1,19})\.(?P<bytes>[0-9]{1,19})"
     r"\.(?P<deleted>[0-9]{1,19})\.(?P<keep>[0-9]{1,19})\.(?P<reason>[a-z_]+)\.(?P<cluster>[0-9a-f]{16})"
@@ -42,6 +50,8 @@ class TrashEntry:
         cluster_digest: Names the cluster that deleted it.
         is_linked: It had been restored before, so its manifest names another segment's data objects.
         modified_ms: When the entry was written, by the store's clock; 0 unless it was listed.
+        is_pinned: The listing had a pin for its data.
+        earlier: The keys of the entries that earlier attempts to delete the segment have left.
     """
 
     keys: SegmentKeys
@@ -54,6 +64,8 @@ class TrashEntry:
     cluster_digest: str
     is_linked: bool = False
     modified_ms: int = 0
+    is_pinned: bool = False
+    earlier: tuple[str, ...] = ()
 
     @property
     def kept_until_ms(self) -> int:
@@ -77,13 +89,43 @@ class TrashEntries:
         )
         return self._folder + self._stem(entry.keys) + ".".join(map(str, fields))
 
+    def all_keys_of(self, entry: TrashEntry) -> list[str]:
+        """Returns the keys to delete when a segment leaves the trash."""
+        return [*entry.earlier, self.key_of(entry)]
+
+    def pin_of(self, origin: SegmentKeys) -> str:
+        """Returns the key of the pin for a segment's data."""
+        return self._folder + self._stem(origin) + _PIN
+
+    async def pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
+        """Records that a restored segment uses the data of `origin`, in place of any earlier one."""
+        target = holder.manifest.removeprefix(self._keys.prefix)
+        await self._objects.put(self.pin_of(origin), encode_restored(target))
+
+    async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
+        """Returns the topic folder of the segment that uses the data of `origin`, unless that is one of `own` or is gone."""
+        try:
+            target = restored_as(await self._objects.get(self.pin_of(origin)))
+        except RemoteResourceNotFoundError:
+            return None
+        if target is None or (holder := keys_of_manifest(self._keys.prefix + target)) in own:
+            return None
+        return target.partition("/")[0] if await self.is_live_or_trashed(holder) else None
+
+    async def held_keys(self, origin: SegmentKeys, holder: SegmentKeys) -> list[str]:
+        """Returns the objects to erase with a restored segment; none if they have passed to another."""
+        if await self.other_holder(origin, holder):
+            return []
+        return [origin.log, origin.indexes, origin.manifest, self.pin_of(origin)]
+
     def segment_id_of(self, entry: TrashEntry) -> RemoteLogSegmentId:
         """Returns the id that the segment had."""
         return self._keys.segment_id_of(entry.keys)
 
     async def has(self, keys: SegmentKeys) -> bool:
-        """Whether a segment is in the trash. It takes one request."""
-        return bool([each async for each in self._below(self._stem(keys))])
+        """Whether a segment is in the trash, or its data is pinned. It takes one request."""
+        prefix = self._folder + self._stem(keys)
+        return bool([each async for each in self._objects.list_objects(prefix)])
 
     async def is_live_or_trashed(self, keys: SegmentKeys) -> bool:
         """Whether a segment has a manifest in either place. It looks in the order in which a deletion moves that."""
@@ -92,7 +134,7 @@ class TrashEntries:
     async def of_topic(
         self, name: str = "", topic_id: KafkaUuid | None = None
     ) -> AsyncIterator[TrashEntry]:
-        """Yields the entries of all topics, or of those with a name or id, in the order of their segments' keys."""
+        """Yields the latest entry of each segment of all topics, or of those with a name or id, in the order of their keys."""
         prefix = f"{name}-{topic_id or ''}" if name else ""
         async for entry in self._below(prefix):
             if name or topic_id:
@@ -105,7 +147,23 @@ class TrashEntries:
         return keys.log.removeprefix(self._keys.prefix).removesuffix(LOG_SUFFIX) + "."
 
     async def _below(self, prefix: str) -> AsyncIterator[TrashEntry]:
+        latest: TrashEntry | None = None
+        async for entry in self._listed(prefix):
+            if latest is not None and latest.keys == entry.keys:
+                older, newer = sorted((latest, entry), key=lambda each: each.deleted_ms)
+                latest = replace(newer, earlier=(*latest.earlier, self.key_of(older)))
+                continue
+            if latest is not None:
+                yield latest
+            latest = entry
+        if latest is not None:
+            yield latest
+
+    async def _listed(self, prefix: str) -> AsyncIterator[TrashEntry]:
+        pin = ""
         async for listed in self._objects.list_objects(self._folder + prefix):
+            if listed.key.endswith(_PIN):
+                pin = listed.key
             name = _NAME.fullmatch(listed.key, len(self._folder))
             if name and self._keys.is_log(self._keys.prefix + name["base"] + LOG_SUFFIX):
                 yield TrashEntry(
@@ -119,6 +177,7 @@ class TrashEntries:
                     cluster_digest=name["cluster"],
                     is_linked=name["kind"] == "linked",
                     modified_ms=listed.modified_ms,
+                    is_pinned=pin == f"{self._folder}{name['base']}.{_PIN}",
                 )
 
 

@@ -63,7 +63,7 @@ class TrashIntake:
         if not disposal.keep_ms:
             if manifest is not None and manifest.origin is not None:
                 origin = self._keys.of(manifest.data_metadata)
-                await self._objects.delete([origin.log, origin.indexes, origin.manifest])
+                await self._objects.delete(await self._entries.held_keys(origin, keys))
             return False
         # Data whose manifest is lost cannot be restored, but it waits in case the manifest turns up.
         if manifest is None and not await self._objects.is_stamped(keys.log):

@@ -77,15 +77,20 @@ class TrashPurge:
                 self.expect(entry)
 
         try:
-            return (await self.erase(due()))[0]
+            return (await self.erase(due(), awaits_restores=True))[0]
         except BaseException:
             self._due_ms = 0
             raise
         finally:
             self._rests_until_s = self._clock.monotonic_s() + waiting / 1000
 
-    async def erase(self, entries: AsyncIterator[TrashEntry]) -> tuple[int, int]:
+    async def erase(
+        self, entries: AsyncIterator[TrashEntry], *, awaits_restores: bool = False
+    ) -> tuple[int, int]:
         """Erases entries now. Returns the number of segments whose data is gone, and their bytes.
+
+        Args:
+            awaits_restores: Leave for a while those whose restore has begun.
 
         Raises:
             AquiferError: A request failed. The other entries were tried.
@@ -93,7 +98,7 @@ class TrashPurge:
 
         async def attempt(entry: TrashEntry) -> TrashEntry | AquiferError | None:
             try:
-                return entry if await self._erase(entry) else None
+                return entry if await self._erase(entry, awaits_restores) else None
             except AquiferError as error:
                 return error
 
@@ -111,29 +116,34 @@ class TrashPurge:
             raise failure
         return segments, stored_bytes
 
-    async def _erase(self, entry: TrashEntry) -> bool:
-        keys, own_key = entry.keys, self._entries.key_of(entry)
-        data_keys = [keys.log, keys.indexes]
-        if not await self._objects.create(keys.manifest, _MARK):
-            is_unwanted = await self._is_unwanted(entry)
-            if not is_unwanted:
-                if is_unwanted is False:
-                    await self._objects.delete([own_key])
-                return False
+    async def _erase(self, entry: TrashEntry, awaits_restores: bool) -> bool:
+        keys, own_keys = entry.keys, self._entries.all_keys_of(entry)
+        if entry.is_pinned and await self._entries.other_holder(keys):
+            await self._objects.delete(own_keys)
+            return False
+        is_marked = await self._objects.create(keys.manifest, _MARK)
+        if not (is_unwanted := is_marked or await self._is_unwanted(entry, awaits_restores)):
+            if is_unwanted is False:
+                await self._objects.delete(own_keys)
+            return False
         if entry.is_linked:
-            data_keys = await self._origin_keys(own_key)
-        await self._objects.delete([*data_keys, own_key, keys.manifest])
-        return True
+            data_keys = await self._origin_keys(entry)
+        else:
+            pins = [self._entries.pin_of(keys)] if entry.is_pinned or not is_marked else []
+            data_keys = [keys.log, keys.indexes, *pins]
+        await self._objects.delete([*data_keys, *own_keys, keys.manifest])
+        return bool(data_keys)
 
-    async def _origin_keys(self, own_key: str) -> list[str]:
-        """The objects that a restored segment has used; none if another restore has taken the entry."""
+    async def _origin_keys(self, entry: TrashEntry) -> list[str]:
+        """The objects that a restored segment has used; none if another restore has taken them."""
+        own_key = self._entries.key_of(entry)
         with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
             if manifest := decode_manifest(await self._objects.get(own_key), own_key):
                 origin = self._keys.of(manifest.data_metadata)
-                return [origin.log, origin.indexes, origin.manifest]
+                return await self._entries.held_keys(origin, entry.keys)
         return []
 
-    async def _is_unwanted(self, entry: TrashEntry) -> bool | None:
+    async def _is_unwanted(self, entry: TrashEntry, awaits_restores: bool) -> bool | None:
         """Judges a segment that has an object at its manifest key. Returns None if it is too early to say."""
         key = entry.keys.manifest
         try:
@@ -149,4 +159,4 @@ class TrashPurge:
         if await self._entries.is_live_or_trashed(keys_of_manifest(self._keys.prefix + target)):
             return False
         is_abandoned = self._clock.now_ms() > entry.kept_until_ms + _RESTORE_TAKES_MS
-        return is_abandoned or None
+        return is_abandoned or not awaits_restores or None

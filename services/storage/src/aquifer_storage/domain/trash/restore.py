@@ -1,7 +1,7 @@
 """Gives segments in the trash to another topic without moving their data.
 
-The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's manifest key keeps the purge and the sweep
-away from the data, which goes when the new segment does.
+The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's manifest key and a pin in the trash keep
+the purge and the sweep away from the data, which goes when the new segment does.
 """
 
 import hashlib
@@ -45,7 +45,7 @@ class Restoration:
 
 
 class TrashRestore:
-    """Restores segments with three requests each. An interrupted run is completed by repeating it."""
+    """Restores segments with four requests each. An interrupted run is completed by repeating it."""
 
     def __init__(
         self, objects: ObjectStore, keys: ObjectKeys, deleter: BulkDeleter, clock: Clock
@@ -121,8 +121,17 @@ class TrashRestore:
             return "its manifest was missing or corrupt when it was deleted"
         if not await self._has_data(deleted, sizes):
             return "its data is not in the store"
-        manifest = _for_target(deleted, wanted)
-        target = self._keys.of(manifest.metadata).manifest.removeprefix(self._keys.prefix)
+        return await self._hand_over(entry, deleted, _for_target(deleted, wanted))
+
+    async def _hand_over(
+        self, entry: TrashEntry, deleted: Manifest, manifest: Manifest
+    ) -> StoredSegment | str:
+        origin, own = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
+        if (entry.is_pinned or entry.is_linked) and (
+            holder := await self._entries.other_holder(origin, entry.keys, own)
+        ):
+            return f"it was restored as {holder}"
+        target = own.manifest.removeprefix(self._keys.prefix)
         is_marked = await self._objects.create(entry.keys.manifest, encode_restored(target))
         if not is_marked and (refusal := await self._take_over(entry, target)):
             return refusal
@@ -131,12 +140,8 @@ class TrashRestore:
         if is_late and not await self._has_data(deleted, {}):
             await self._objects.delete([entry.keys.manifest])
             return "it has just been erased"
-        stored = await self._manifests.create(manifest)
-        if deleted.origin is not None:
-            await self._objects.put(
-                self._keys.of(deleted.data_metadata).manifest, encode_restored(target)
-            )
-        return stored.stored_segment()
+        await self._entries.pin(origin, own)
+        return (await self._manifests.create(manifest)).stored_segment()
 
     async def _has_data(self, manifest: Manifest, sizes: dict[str, int]) -> bool:
         for key, size_bytes in manifest.data_sizes(self._keys.of(manifest.data_metadata)).items():
@@ -165,7 +170,8 @@ class TrashRestore:
     async def _remove(self, entries: Collection[TrashEntry]) -> None:
         """Removes the entries, and then the marks that guard no data."""
         marks = [each.keys.manifest for each in entries if each.is_linked]
-        for keys in (list(map(self._entries.key_of, entries)), marks):
+        own = [key for each in entries for key in self._entries.all_keys_of(each)]
+        for keys in (own, marks):
             if keys and (failed := await self._deleter.delete(keys)):
                 raise next(iter(failed.values()))
 

@@ -36,13 +36,10 @@ class TrashedSegments:
 
 
 async def totals_of(entries: TrashEntries, topic: str) -> AsyncIterator[TrashedSegments]:
-    """Yields the totals of all topics, or of those with a name. A segment that was deleted twice counts once."""
+    """Yields the totals of all topics, or of those with a name."""
     totals: dict[tuple[str, str], TrashedSegments] = {}
-    folder, previous = "", None
+    folder = ""
     async for entry in entries.of_topic(topic):
-        if entry.keys == previous:
-            continue
-        previous = entry.keys
         if (own_folder := entry.keys.log.rpartition("/")[0]) != folder:
             for each in totals.values():
                 yield each
