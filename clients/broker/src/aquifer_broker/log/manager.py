@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final, Self
 from weakref import WeakValueDictionary
 
 import structlog
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
@@ -20,7 +21,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
-from aquifer_broker.log.dirs.trash import TrashedLog
+from aquifer_broker.log.dirs.trash import TrashedLog, write_note
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
@@ -250,8 +251,11 @@ class LogManager:
         """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
 
         A directory without a readable topic id counts as known when its name is. A log whose topic is not among `topic_ids` returns
-        if that topic is restored from the trash.
+        if that topic is restored from the trash. One in the trash whose topic has returned to other brokers never does.
         """
+        known = set(known)
+        if self._trash and topic_ids is not None:
+            await self._trash.disown(topic_ids, known)
         ids = {(each.topic, each.partition): each.topic_id for each in known}
         strays = []
         for key, topic_id in self._dirs.stored().items():
@@ -426,18 +430,21 @@ class LogManager:
             return
         home, log = self._dirs.home_of(key), self._logs.get(key)
         offsets = log or home.checkpoints.of(key, clean_shutdown=False)
-        start_offset, config = offsets.log_start_offset, log.config if log else self._default_config
+        partition, start_offset = TopicIdPartition(topic_id, *key), offsets.log_start_offset or 0
+        config = log.config if log else self._default_config
+        if is_proven and home.guard.online:
+            directory = home.path / partition_directory(*key)
+            await on_disk(write_note, directory, partition, start_offset)
         if path := await self._remove(key, STRAY_SUFFIX):
             trashed = TrashedLog(
-                topic_id_partition=TopicIdPartition(topic_id, *key),
+                topic_id_partition=partition,
                 home=home,
                 directory=path,
-                log_start_offset=start_offset or 0,
+                log_start_offset=start_offset,
                 delete_delay_ms=config.file_delete_delay_ms,
                 is_proven=is_proven,
             )
-            with suppress(LogStorageError, TooManyOpenFilesError):
-                await self._trash.add(trashed)
+            await self._trash.add(trashed)
 
     async def _remove(self, key: _Key, suffix: str) -> Path | None:
         await self._moves.cancel(key)

@@ -1,7 +1,7 @@
 """Erases the logs of deleted topics once the cluster no longer keeps them, or their disk is nearly full."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from typing import Final, NamedTuple, TypeAlias
 
 import structlog
@@ -43,14 +43,17 @@ class TrashKeeper:
         await on_disk(self._trash.load, homes)
 
     async def add(self, log: TrashedLog) -> None:
-        """Takes a directory that was just set aside.
-
-        Raises:
-            LogStorageError: The disk failed.
-        """
+        """Takes a directory that was just set aside."""
         async with self._turn:
-            await on_disk(self._trash.add, log)
+            self._trash.add(log)
         self.loop.wake()
+
+    async def disown(
+        self, topic_ids: Container[KafkaUuid], known: Container[TopicIdPartition]
+    ) -> None:
+        """See `LogTrash.disown`."""
+        async with self._turn:
+            await on_disk(self._trash.disown, topic_ids, known)
 
     async def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
         """Renames a partition's log into place if the trash has it, and returns its log dir.

@@ -16,6 +16,7 @@ from aquifer_broker.log.dirs.conflicts import ConflictingLogs
 from aquifer_broker.log.dirs.discovery import FoundLog
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_note
+from aquifer_broker.log.dirs.trash import NOTE_NAME
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 
 logger = structlog.get_logger(__name__)
@@ -203,6 +204,7 @@ class LogDirSet:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         path = home.create_partition(*key, topic_id_partition.topic_id)
+        (path / NOTE_NAME).unlink(missing_ok=True)
         self._set_home(key, home)
         self._topic_ids[key] = topic_id_partition.topic_id
         self._refused.pop(key, None)

@@ -1,23 +1,27 @@
 """Keeps the logs of deleted topics while those can be restored.
 
-Such a log is a `*-stray` directory with a note in it. Kafka and earlier releases leave strays alone, and a recovery can adopt them.
+Such a log is a `*-stray` directory with a note in it. Kafka and earlier releases leave strays alone, and a recovery can adopt them. The note
+is written before the directory leaves its place and removed after it has returned, so that a crash leaves no stray without one.
 """
 
 import json
 import shutil
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, read_topic_id
 from aquifer_broker.log.errors import LogStorageError
+
+logger = structlog.get_logger(__name__)
 
 NOTE_NAME: Final = "aquifer-trash"
 _MIN_FREE: Final = 0.1
@@ -41,6 +45,19 @@ class TrashedLog:
     is_proven: bool = True
     checkpointed_recovery_point: int = 0
     high_watermark: int = 0
+
+
+def write_note(directory: Path, partition: TopicIdPartition, log_start_offset: int) -> None:
+    """Marks a log as one of a deleted topic. A failure does not take the dir offline, since deleting a topic is how a full disk is freed. Blocks."""
+    note = {
+        "topic": partition.topic,
+        "partition": partition.partition,
+        "log_start_offset": log_start_offset,
+    }
+    try:
+        (directory / NOTE_NAME).write_text(json.dumps(note))
+    except OSError as error:
+        logger.warning("trash_note_not_written", path=str(directory), error=str(error))
 
 
 class LogTrash:
@@ -73,31 +90,26 @@ class LogTrash:
             self._logs[log.topic_id_partition] = log
 
     def add(self, log: TrashedLog) -> None:
-        """Adds a directory that was just set aside. If a crash loses the note, it is an ordinary stray. Blocks.
-
-        Raises:
-            LogStorageError: The disk failed.
-        """
+        """Adds a directory that was just set aside, with its note if it is proven."""
         self._logs[log.topic_id_partition] = log
-        if log.is_proven:
-            partition = log.topic_id_partition
-            note = {
-                "topic": partition.topic,
-                "partition": partition.partition,
-                "log_start_offset": log.log_start_offset,
-            }
-            with log.home.guard:
-                (log.directory / NOTE_NAME).write_text(json.dumps(note))
 
     def prove(self, topic_ids: Collection[KafkaUuid]) -> None:
         """Notes that these topics are in the cluster's trash. Blocks."""
         for log in self.of_topics(topic_ids):
             if not log.is_proven:
-                with suppress(LogStorageError):
-                    self.add(replace(log, is_proven=True))
+                write_note(log.directory, log.topic_id_partition, log.log_start_offset)
+                self.add(replace(log, is_proven=True))
+
+    def disown(self, topic_ids: Container[KafkaUuid], known: Container[TopicIdPartition]) -> None:
+        """Makes ordinary strays of the logs whose topic exists, but whose partition is not on this broker. Blocks."""
+        for key, log in tuple(self._logs.items()):
+            if key.topic_id in topic_ids and key not in known:
+                del self._logs[key]
+                with suppress(LogStorageError), log.home.guard:
+                    (log.directory / NOTE_NAME).unlink(missing_ok=True)
 
     def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
-        """Renames a log into place, and returns its log dir; None if there is none. Blocks.
+        """Renames a log into place, and returns its log dir; None if there is none. Its note goes when it is opened. Blocks.
 
         Raises:
             LogStorageError: The disk failed.
@@ -111,7 +123,6 @@ class LogTrash:
                 # First, so that records below the log start stay deleted after a crash.
                 home.checkpoints.take([log])
                 home.checkpoints.save()
-                (log.directory / NOTE_NAME).unlink(missing_ok=True)
                 name = partition_directory(topic_id_partition.topic, topic_id_partition.partition)
                 log.directory.rename(home.path / name)
                 fsync_directory(home.path)

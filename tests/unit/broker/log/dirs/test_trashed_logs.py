@@ -1,0 +1,163 @@
+"""A broker keeps the logs of deleted topics for as long as the cluster does, through crashes and full disks."""
+
+import errno
+import shutil
+from collections import namedtuple
+from pathlib import Path
+
+import pytest
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.dirs import trash
+from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.trash_keeper import TopicFates
+from aquifer_core.errors import UnavailableError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from fixtures.broker.logs import TOPIC_ID, client_batch
+
+OLD = TopicIdPartition(TOPIC_ID, "events", 0)
+NEW = TopicIdPartition(KafkaUuid(bytes(range(1, 17))), "events", 0)
+CONFIG = LogConfig(file_delete_delay_ms=0)
+Usage = namedtuple("Usage", "total free")
+
+
+@pytest.fixture(autouse=True)
+def roomy_disk(monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(total=1000, free=1000))
+
+
+def manager_of(*dirs, fate="kept"):
+    async def ask(topic_ids):
+        if fate == "unavailable":
+            raise UnavailableError("metadata is down")
+        return TopicFates(topic_ids if fate == "kept" else (), topic_ids if fate == "gone" else ())
+
+    return LogManager(dirs, broker_id=1, cluster_id="cluster", ask_fates=ask)
+
+
+async def write(manager, partition=OLD, count=50, **options):
+    log = await manager.open_log(partition, CONFIG, **options)
+    await log.append(client_batch(count), leader_epoch=0)
+    await log.increase_log_start_offset(count - 10)
+    await log.flush()
+
+
+async def trashed(manager, partition=OLD, count=50, **options):
+    await write(manager, partition, count, **options)
+    await manager.discard_log(partition.topic, partition.partition)
+
+
+async def bounds(manager, partition=OLD):
+    log = await manager.open_log(partition, CONFIG)
+    return log.log_start_offset, log.log_end_offset
+
+
+async def tidy(manager):
+    await manager._trash._tidy()
+
+
+def strays(root):
+    return list(root.glob("*-stray"))
+
+
+@pytest.mark.parametrize("name", ["events", "e" * 249])
+async def test_a_log_returns_to_its_dir_after_a_restart_and_displaces_its_successor(tmp_path, name):
+    old, new = (TopicIdPartition(each.topic_id, name, 0) for each in (OLD, NEW))
+    dirs = tmp_path / "a", tmp_path / "b"
+    async with manager_of(*dirs) as manager:
+        await trashed(manager, old, log_dir=dirs[1])
+        await write(manager, new, 15, log_dir=dirs[0])
+
+    async with manager_of(*dirs) as manager:
+        assert await bounds(manager, old) == (40, 50)
+        assert manager.get(name, 0).directory.parent == dirs[1]
+        assert await bounds(manager, new) == (5, 15)
+
+
+async def test_a_log_returns_wherever_a_crash_interrupts_its_moves(tmp_path, monkeypatch):
+    root, copies = tmp_path / "a", []
+
+    def crashing_around(step):
+        def call(*arguments, **options):
+            copies.append(shutil.copytree(root, tmp_path / f"{len(copies)}"))
+            result = step(*arguments, **options)
+            copies.append(shutil.copytree(root, tmp_path / f"{len(copies)}"))
+            return result
+
+        return call
+
+    async with manager_of(root) as manager:
+        await write(manager)
+        await manager.write_checkpoints()
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "rename", crashing_around(Path.rename))
+            await manager.discard_log("events", 0)
+            await bounds(manager)
+
+    assert len(copies) == 4
+    for copy in copies:
+        async with manager_of(copy) as manager:
+            assert await bounds(manager) == (40, 50)
+        assert not list(copy.glob(f"*/{trash.NOTE_NAME}"))
+
+
+async def test_a_full_disk_stays_online_when_a_topic_is_deleted(tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        monkeypatch.setattr(Path, "write_text", fail)
+
+        await manager.discard_log("events", 0)
+
+        assert [is_online for *_, is_online in manager.log_dir_states()] == [True]
+        assert await bounds(manager) == (40, 50)
+
+
+@pytest.mark.parametrize(("fate", "left"), [("kept", 1), ("exists", 1), ("gone", 0)])
+async def test_only_the_log_of_a_topic_that_is_gone_is_erased(tmp_path, fate, left):
+    async with manager_of(tmp_path, fate=fate) as manager:
+        await trashed(manager, TopicIdPartition(TOPIC_ID, "e" * 249, 0))
+        await tidy(manager)
+
+    assert len(list(tmp_path.glob("e*"))) == left
+
+
+@pytest.mark.parametrize(("first_fate", "left"), [("kept", 0), ("gone", 1)])
+async def test_a_log_that_missed_its_deletion_is_erased_only_if_the_trash_had_its_topic(
+    tmp_path, first_fate, left
+):
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+    for fate in (first_fate, "gone"):
+        async with manager_of(tmp_path, fate=fate) as manager:
+            await manager.delete_strays([], set())
+            await tidy(manager)
+
+    assert len(strays(tmp_path)) == left
+
+
+async def test_a_log_whose_topic_has_returned_to_other_brokers_is_never_used_again(tmp_path):
+    """It may have values that compaction has erased since, together with their tombstones."""
+    async with manager_of(tmp_path) as manager:
+        await trashed(manager)
+    async with manager_of(tmp_path, fate="exists") as manager:
+        await manager.delete_strays([], {TOPIC_ID})
+
+    async with manager_of(tmp_path, fate="exists") as manager:
+        assert await bounds(manager) == (0, 0)
+
+
+async def test_a_crowded_disk_gives_up_the_oldest_log_even_without_metadata(tmp_path, monkeypatch):
+    async with manager_of(tmp_path, fate="unavailable") as manager:
+        await trashed(manager, OLD)
+        await trashed(manager, NEW)
+
+        def usage(_):
+            return Usage(total=1000, free=99 if len(strays(tmp_path)) == 2 else 1000)
+
+        monkeypatch.setattr(shutil, "disk_usage", usage)
+        with pytest.raises(UnavailableError):
+            await tidy(manager)
+
+        assert (await bounds(manager, NEW), strays(tmp_path)) == ((40, 50), [])
