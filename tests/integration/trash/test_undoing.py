@@ -7,6 +7,7 @@ import shutil
 from collections import namedtuple
 
 import pytest
+from aquifer_admin.recovery import from_trash
 from aquifer_broker.log import trash_keeper
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
 from confluent_kafka import TopicPartition
@@ -199,7 +200,8 @@ async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
 
     assert typo.code == 0
     assert (
-        f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore`" in typo.err
+        f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore {topic}`"
+        in typo.err
     )
     rows = await cluster.until_trashed(topic, 40)
     assert [(each["reason"], each["start_offset"], each["end_offset"]) for each in rows] == [
@@ -250,6 +252,25 @@ async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
     values = await cluster.read("back", 20)
     assert values == [b"%d" % each for each in (*range(10), *range(20, 30))]
     await cluster.until_errors()
+
+
+async def test_emptying_erases_what_an_interrupted_restore_has_taken(cluster, monkeypatch):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.delete_records("tiered", 10)
+    await cluster.until_trashed("tiered", 10)
+
+    async def interrupted(*_, **__):
+        raise InvalidRequestError("interrupted")
+
+    monkeypatch.setattr(from_trash, "plan_segments", interrupted)
+    with pytest.raises(InvalidRequestError, match="interrupted"):
+        await cluster.json("aquifer trash restore tiered --as back")
+    assert cluster.stored("back")
+
+    await cluster.json("aquifer trash empty --yes")
+
+    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
 
 
 async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):

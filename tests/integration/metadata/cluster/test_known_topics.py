@@ -119,12 +119,13 @@ async def test_deletion_can_be_undone_until_it_starts(
 
 
 async def test_deletion_is_not_listed_during_grace_period(metadata_dsn: str) -> None:
+    """The topic is deleted without an entry in the trash, as by an earlier release."""
     plain = metadata_settings(metadata_dsn)
     patient = plain.model_copy(update={"remote_log": RemoteLogSettings(undelete_grace_s=3600.0)})
     async with (
         running_server(patient) as server,
-        connect(f"127.0.0.1:{server.port}") as channel,
         running_server(plain) as hasty,
+        connect(f"127.0.0.1:{hasty.port}") as channel,
     ):
         stub = ClusterMetadataServiceStub(channel)
         listings = []

@@ -5,8 +5,10 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.topic_lookup import stored_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.trash.contents import WHOLE_TRASH_S, Trash
+from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
 
 _TOPICS_A_CALL: Final = 500
 
@@ -34,6 +36,8 @@ async def erase(
     ids = [each.topic_id for each in chosen.topics]
     for start in range(0, len(ids), _TOPICS_A_CALL):
         await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
+    for topic in (each for each in chosen.topics if each.restored_from):
+        await _erase_unrecorded(session, topic)
     if not chosen.segments:
         return 0, 0
     erased = await session.storage.empty_trash.within(WHOLE_TRASH_S)(
@@ -43,3 +47,12 @@ async def erase(
         deleted_until_ms=max(each.last_deleted_ms for each in chosen.segments),
     )
     return erased.segments, erased.stored_bytes
+
+
+async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:
+    """Managers erase only what metadata lists, and an interrupted restore may not have recorded its segments."""
+    stored = await stored_segments(session, f"{topic.topic}-{topic.topic_id}/", WHOLE_TRASH_S)
+    if any(each.topic_id == topic.topic_id for each in (await session.metadata.snapshot()).topics):
+        return  # The restore has finished since the trash was listed.
+    delete = session.storage.delete_log_segment_data
+    await in_parallel(delete(metadata=each.metadata) for each in stored)

@@ -20,6 +20,7 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.text.amounts import as_duration
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import in_parallel, partitions_of, read_segments
 from aquifer_admin.cluster.retention import Limit, Retention, read_topic_defaults, retention_of
@@ -78,7 +79,7 @@ class Loss:
         records: Deleted at once.
         final_records: Those of them that do not go to the trash.
         compactable_records: Records that become subject to compaction.
-        unknown_partitions: Partitions whose leader could not be asked, and whose records are not all counted.
+        unknown_partitions: Partitions whose records may not all be counted, because their leader did not list all their segments.
     """
 
     topic: str
@@ -98,7 +99,7 @@ class Loss:
             texts.append(
                 f"This deletes {share} {counted(self.total_records, 'record')} of {self.topic} now."
             )
-            kept = f"`aquifer trash restore` can bring {{}} back for {as_duration(self.grace_ms)}"
+            kept = f"`aquifer trash restore {shell_arguments(self.topic)}` can bring {{}} back for {as_duration(self.grace_ms)}"
             if self.final_records == self.records:
                 texts.append("That cannot be undone.")
             elif self.final_records:
@@ -176,7 +177,7 @@ async def _loss_by_change(
     logs, unknown = await _read_logs(
         session, snapshot, topic, is_tiered=before[REMOTE_STORAGE_ENABLE]
     )
-    grace_ms, now_ms = await _grace_ms(session, after), SystemClock().now_ms()
+    grace_ms, now_ms = await _grace_ms(session, topic.name, after), SystemClock().now_ms()
     total = records = kept = 0
     for log in logs:
         start = max(log.start_under(new, now_ms), log.local_start_offset if leaves_tiering else 0)
@@ -206,7 +207,7 @@ async def loss_by_deletion(
         session, snapshot, topic, is_tiered=settings[REMOTE_STORAGE_ENABLE]
     )
     total = sum(each.end_offset - each.start_offset for each in logs)
-    grace_ms = await _grace_ms(session, settings)
+    grace_ms = await _grace_ms(session, topic.name, settings)
     return Loss(
         topic=topic.name,
         total_records=total,
@@ -221,9 +222,11 @@ def _in_force(settings: Retention) -> Limit:
     return Limit() if settings[EXPIRATION_PAUSED] else settings.total
 
 
-async def _grace_ms(session: Session, settings: Retention) -> int:
+async def _grace_ms(session: Session, name: str, settings: Retention) -> int:
     state = await read_state(session.metadata)
-    return state.grace_ms if state and settings[TRASH_ENABLE] else 0
+    if state is None or not settings[TRASH_ENABLE] or re.fullmatch(state.final_topics, name):
+        return 0
+    return state.grace_ms
 
 
 async def _read_logs(
@@ -273,6 +276,7 @@ async def _read_logs(
 
     await in_parallel(read_local(address) for address in queries if address)
     unknown |= leaders.keys() - local.keys()
+    unknown |= {key for key, each in local.items() if len(each.segments) >= _MAX_LOCAL_SEGMENTS}
     pairs = zip(partitions, remote, strict=True)
     return [outline(segments, local.get(where.partition)) for where, segments in pairs], len(
         unknown

@@ -125,6 +125,7 @@ class TrashState(NamedTuple):
     is_chosen: bool
     cluster_id: str
     is_on_by_default: bool
+    final_topics: str
 
 
 class DeletedTopic(NamedTuple):

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1f\x61quifer/common/v1/segment.proto\"\x16\n\x14\x44\x65scribeTrashRequest\"j\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\"O\n\x12GetDisposalRequest\x12\x39\n\nsegment_id\x18\x01 \x01(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"\\\n\x13GetDisposalResponse\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\"=\n\x18ListDeletedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xba\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\"N\n\x19ListDeletedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t2\xb0\x05\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12`\n\x0bGetDisposal\x12\'.aquifer.metadata.v1.GetDisposalRequest\x1a(.aquifer.metadata.v1.GetDisposalResponse\x12t\n\x11ListDeletedTopics\x12-.aquifer.metadata.v1.ListDeletedTopicsRequest\x1a..aquifer.metadata.v1.ListDeletedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1f\x61quifer/common/v1/segment.proto\"\x16\n\x14\x44\x65scribeTrashRequest\"\x80\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\"O\n\x12GetDisposalRequest\x12\x39\n\nsegment_id\x18\x01 \x01(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"\\\n\x13GetDisposalResponse\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\"=\n\x18ListDeletedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xba\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\"N\n\x19ListDeletedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t2\xb0\x05\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12`\n\x0bGetDisposal\x12\'.aquifer.metadata.v1.GetDisposalRequest\x1a(.aquifer.metadata.v1.GetDisposalResponse\x12t\n\x11ListDeletedTopics\x12-.aquifer.metadata.v1.ListDeletedTopicsRequest\x1a..aquifer.metadata.v1.ListDeletedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,30 +34,30 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_DESCRIBETRASHREQUEST']._serialized_start=97
   _globals['_DESCRIBETRASHREQUEST']._serialized_end=119
-  _globals['_DESCRIBETRASHRESPONSE']._serialized_start=121
-  _globals['_DESCRIBETRASHRESPONSE']._serialized_end=227
-  _globals['_GETDISPOSALREQUEST']._serialized_start=229
-  _globals['_GETDISPOSALREQUEST']._serialized_end=308
-  _globals['_GETDISPOSALRESPONSE']._serialized_start=310
-  _globals['_GETDISPOSALRESPONSE']._serialized_end=402
-  _globals['_LISTDELETEDTOPICSREQUEST']._serialized_start=404
-  _globals['_LISTDELETEDTOPICSREQUEST']._serialized_end=465
-  _globals['_DELETEDTOPIC']._serialized_start=468
-  _globals['_DELETEDTOPIC']._serialized_end=654
-  _globals['_LISTDELETEDTOPICSRESPONSE']._serialized_start=656
-  _globals['_LISTDELETEDTOPICSRESPONSE']._serialized_end=734
-  _globals['_GETTOPICFATESREQUEST']._serialized_start=736
-  _globals['_GETTOPICFATESREQUEST']._serialized_end=777
-  _globals['_GETTOPICFATESRESPONSE']._serialized_start=779
-  _globals['_GETTOPICFATESRESPONSE']._serialized_end=830
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=832
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=880
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=882
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=912
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=914
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=1002
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=1004
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=1103
-  _globals['_TRASHSERVICE']._serialized_start=1106
-  _globals['_TRASHSERVICE']._serialized_end=1794
+  _globals['_DESCRIBETRASHRESPONSE']._serialized_start=122
+  _globals['_DESCRIBETRASHRESPONSE']._serialized_end=250
+  _globals['_GETDISPOSALREQUEST']._serialized_start=252
+  _globals['_GETDISPOSALREQUEST']._serialized_end=331
+  _globals['_GETDISPOSALRESPONSE']._serialized_start=333
+  _globals['_GETDISPOSALRESPONSE']._serialized_end=425
+  _globals['_LISTDELETEDTOPICSREQUEST']._serialized_start=427
+  _globals['_LISTDELETEDTOPICSREQUEST']._serialized_end=488
+  _globals['_DELETEDTOPIC']._serialized_start=491
+  _globals['_DELETEDTOPIC']._serialized_end=677
+  _globals['_LISTDELETEDTOPICSRESPONSE']._serialized_start=679
+  _globals['_LISTDELETEDTOPICSRESPONSE']._serialized_end=757
+  _globals['_GETTOPICFATESREQUEST']._serialized_start=759
+  _globals['_GETTOPICFATESREQUEST']._serialized_end=800
+  _globals['_GETTOPICFATESRESPONSE']._serialized_start=802
+  _globals['_GETTOPICFATESRESPONSE']._serialized_end=853
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=855
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=903
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=905
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=935
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=937
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=1025
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=1027
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=1126
+  _globals['_TRASHSERVICE']._serialized_start=1129
+  _globals['_TRASHSERVICE']._serialized_end=1817
 # @@protoc_insertion_point(module_scope)

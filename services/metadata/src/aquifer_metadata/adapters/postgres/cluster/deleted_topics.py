@@ -32,17 +32,29 @@ from aquifer_metadata.domain import leadership
 DATABASE_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
 
 # The later of the two clocks counts, so that one which is behind cannot shorten the grace period.
+# A topic that an earlier release has restored still has its old row, which this one replaces.
 _KEEP: Final = text(f"""
 INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
 SELECT topic_id, name, configs,
   (SELECT jsonb_agg(jsonb_build_object('replicas', replicas, 'isr', isr, 'leader_epoch', leader_epoch,
-     'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(b) FROM partition_bounds b WHERE (b.topic_id, b.partition) = (p.topic_id, p.partition))
+     'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(b) FROM partition_bounds b WHERE (b.topic_id, b.partition) = (p.topic_id, p.partition)),
+     'log_start_offset', greatest(
+       (SELECT earliest_log_offset FROM remote_log_partition r WHERE (r.topic_id, r.partition) = (p.topic_id, p.partition)),
+       (SELECT log_start_offset FROM coordinated_log l WHERE (l.topic_id, l.partition) = (p.topic_id, p.partition)))
    ) ORDER BY partition) FROM topic_partition p WHERE p.topic_id = t.topic_id),
   (SELECT coalesce(jsonb_agg(o), '[]') FROM group_offset o WHERE o.topic = t.name AND coalesce(o.topic_id, t.topic_id) = t.topic_id),
   (SELECT coalesce(jsonb_agg(s), '[]') FROM share_state s WHERE s.topic_id = t.topic_id),
   now_ms, now_ms + :grace_ms
 FROM topic t, greatest(:now_ms, {DATABASE_NOW_MS}) now_ms WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
-ON CONFLICT (topic_id) DO NOTHING
+ON CONFLICT (topic_id) DO UPDATE
+SET (name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms, restored_from) = (excluded.name, excluded.configs,
+  excluded.partitions, excluded.group_offsets, excluded.share_states, excluded.deleted_ms, excluded.kept_until_ms, NULL)
+""")
+# Only a rebuild leaves the partitions of a deleted topic unmarked.
+_RESTORE_STARTS: Final = text("""
+UPDATE remote_log_partition r SET earliest_log_offset = greatest(earliest_log_offset, (kept ->> 'log_start_offset')::bigint)
+FROM deleted_topic d, jsonb_array_elements(d.partitions) WITH ORDINALITY p (kept, number)
+WHERE d.topic_id = :topic_id AND (r.topic_id, r.partition) = (d.topic_id, number - 1) AND r.delete_state IS NULL
 """)
 # The retention of the offsets starts anew, since their groups could not commit meanwhile.
 # With the known bounds, the audit notices records that have not returned.
@@ -187,14 +199,30 @@ async def keep(
 
 
 async def find_kept(connection: AsyncConnection, new: NewTopic) -> KeptTopic | None:
-    """Returns the deleted topic that a request names by id and name."""
+    """Returns the deleted topic that a request names by id.
+
+    Raises:
+        InvalidRequestError: It had another name. Its logs would not return, and it would leave the trash.
+    """
     if new.topic_id is None:
         return None
-    query = select(deleted_topic.c.configs, deleted_topic.c.partitions).where(
-        deleted_topic.c.topic_id == to_uuid(new.topic_id), deleted_topic.c.name == new.name
-    )
-    row = (await connection.execute(query)).one_or_none()
-    return None if row is None else KeptTopic(configs=row.configs, partitions=row.partitions)
+    kept = deleted_topic.c
+    query = select(kept.name, kept.configs, kept.partitions)
+    rows = await connection.execute(query.where(kept.topic_id == to_uuid(new.topic_id)))
+    if (row := rows.one_or_none()) is None:
+        return None
+    if row.name != new.name:
+        raise InvalidRequestError(
+            f"topic id {new.topic_id} belongs to the deleted topic {row.name!r}, which returns only under that name",
+            reason=ErrorReason.INVALID_TOPIC,
+            metadata={"topic": new.name},
+        )
+    return KeptTopic(configs=row.configs, partitions=row.partitions)
+
+
+async def restore_starts(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
+    """Gives a returning topic the log starts that a rebuild has lost, so that deleted records stay deleted. Call it before its logs start."""
+    await connection.execute(_RESTORE_STARTS, {"topic_id": topic_id})
 
 
 async def take_back(connection: AsyncConnection, topic_id: uuid.UUID, *, had_logs: bool) -> None:

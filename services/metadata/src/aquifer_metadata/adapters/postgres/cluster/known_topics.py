@@ -73,12 +73,17 @@ async def with_tiering(connection: AsyncConnection, new: NewTopic) -> NewTopic:
     is_tiered = is_true({**new.configs, **implied_configs(new.configs)}, REMOTE_STORAGE_ENABLE)
     if new.topic_id is None or is_tiered:
         return new
-    if not await connection.scalar(_HAS_SEGMENTS, {"topic_id": to_uuid(new.topic_id)}):
+    if not await has_segments(connection, to_uuid(new.topic_id)):
         return new
     if (value := new.configs.get(REMOTE_STORAGE_ENABLE)) is not None:
         remedy = f"the records of topic id {new.topic_id} are in remote segments; set it to true"
         raise refusal(REMOTE_STORAGE_ENABLE, value, remedy)
     return replace(new, configs={**new.configs, REMOTE_STORAGE_ENABLE: "true"})
+
+
+async def has_segments(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
+    """Whether a topic that does not exist has finished remote segments."""
+    return bool(await connection.scalar(_HAS_SEGMENTS, {"topic_id": topic_id}))
 
 
 async def has_logs(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:

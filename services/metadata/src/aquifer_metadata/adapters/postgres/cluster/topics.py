@@ -288,10 +288,22 @@ class SqlTopicStore:
         if new.topic_id is None:
             return
         connection, topic_id = creation.changes.connection, to_uuid(new.topic_id)
-        # A topic that had left tiering has given up its segments.
+        if kept is not None:
+            await deleted_topics.restore_starts(connection, topic_id)
         if kept is None or kept.is_tiered:
             await known_topics.take_deletion_back(
                 connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
+            )
+        elif await known_topics.has_segments(connection, topic_id):
+            # It gave them up when it left tiering, which a rebuild may have forgotten.
+            await mark_topic(
+                connection,
+                topic_id,
+                new.name,
+                tiered=False,
+                now_ms=self._clock.now_ms(),
+                trace_id=self._trace_id(),
+                reason="tiering disabled",
             )
         if kept is not None:
             had_logs = await known_topics.has_logs(connection, topic_id)

@@ -44,7 +44,9 @@ _MARK_TOPIC = text(f"""
 WITH known AS (
   SELECT partition FROM remote_log_partition WHERE topic_id = :topic_id
   UNION
-  SELECT partition FROM topic_partition WHERE topic_id = :topic_id AND :tiered),
+  SELECT partition FROM topic_partition WHERE topic_id = :topic_id AND :tiered
+  UNION
+  SELECT generate_series(0, CAST(:partitions AS int) - 1)),
 marked AS (
   INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, delete_state,
     delete_event_timestamp_ms, delete_broker_id)
@@ -107,6 +109,7 @@ async def mark_topic(
     now_ms: int,
     trace_id: str,
     reason: str = "topic deleted",
+    partitions: int = 0,
 ) -> int:
     """Marks a topic's remote partitions for deletion; after the commit they accept no new copies.
 
@@ -116,6 +119,7 @@ async def mark_topic(
         tiered: also mark partitions without known segments, since a first copy may be in flight.
         trace_id: for the history.
         reason: likewise.
+        partitions: also mark this many partitions of a topic that has no rows for them.
 
     Returns:
         How many were marked.
@@ -124,6 +128,7 @@ async def mark_topic(
         "topic_id": topic_id,
         "topic": topic,
         "tiered": tiered,
+        "partitions": partitions,
         "now_ms": now_ms,
         "trace_id": trace_id,
         "reason": reason,

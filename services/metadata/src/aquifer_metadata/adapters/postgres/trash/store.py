@@ -6,11 +6,10 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
-from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.ports import Clock
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, delete, exists, select, text
+from sqlalchemy import Row, delete, exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -21,7 +20,12 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
-from aquifer_metadata.adapters.postgres.tables import cluster, deleted_topic, topic
+from aquifer_metadata.adapters.postgres.tables import (
+    cluster,
+    deleted_topic,
+    remote_log_partition,
+    topic,
+)
 from aquifer_metadata.adapters.postgres.trash.reservations import reserve
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
@@ -43,7 +47,8 @@ _SEGMENT: Final = text(f"""
 SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
   coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE 'rebuilt %', false) AS is_failed_copy,
   t.topic_id IS NULL AND EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN} AND delete_state IS NOT NULL)
-    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id) AS is_released,
+    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id)
+    AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id) AS is_released,
   EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
     WHERE segment_id = :segment_id AND end_offset < earliest_log_offset) AS is_below_start,
   CASE WHEN t.configs ->> 'cleanup.policy' LIKE '%compact%' THEN (
@@ -183,7 +188,14 @@ class SqlTrashStore:
         if (row := (await connection.execute(query)).one_or_none()) is None:
             raise change_log.not_initialized()
         grace_ms = self._policy.cluster_grace_ms(by_default=row.trash_by_default)
-        return TrashState(grace_ms, self._policy.grace_ms is not None, *row)
+        final = self._policy.final_topics
+        return TrashState(
+            grace_ms=grace_ms,
+            is_chosen=self._policy.grace_ms is not None,
+            cluster_id=row.cluster_id,
+            is_on_by_default=row.trash_by_default,
+            final_topics=final.pattern if final else "",
+        )
 
     async def _due(self, connection: AsyncConnection) -> list[uuid.UUID]:
         return list(await connection.scalars(_DUE, {"now_ms": self._clock.now_ms()}))
@@ -196,20 +208,30 @@ class SqlTrashStore:
             chosen = await self._due(connection) if topic_ids is None else topic_ids
             kept = deleted_topic.c
             is_live = exists().where(topic.c.topic_id == kept.topic_id).label("is_live")
+            is_remote = exists().where(remote_log_partition.c.topic_id == kept.topic_id)
             taken = await connection.execute(
                 delete(deleted_topic)
                 .where(has_id_of(kept.topic_id, chosen))
-                .returning(kept.topic_id, kept.name, kept.configs, is_live)
+                .returning(
+                    kept.topic_id,
+                    kept.name,
+                    kept.restored_from,
+                    func.jsonb_array_length(kept.partitions).label("partitions"),
+                    is_live,
+                    is_remote.label("is_remote"),
+                )
             )
             gone = sorted((row for row in taken if not row.is_live), key=lambda row: row.topic_id)
             for row in gone:
-                # A rebuild or a restore may have recorded segments since the deletion.
-                if is_true(row.configs, REMOTE_STORAGE_ENABLE):
+                # A rebuild or a restore may have recorded segments since the deletion, and an interrupted restore may have stored
+                # some without recording them. The marks prove to a scrub and a rebuild that those are unwanted.
+                if row.is_remote or row.restored_from:
                     await mark_topic(
                         connection,
                         row.topic_id,
                         row.name,
                         tiered=False,
+                        partitions=row.partitions if row.restored_from else 0,
                         now_ms=self._clock.now_ms(),
                         trace_id=self._trace_id(),
                     )
