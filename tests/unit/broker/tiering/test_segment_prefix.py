@@ -1,4 +1,4 @@
-"""A follower that starts inside a remote segment takes nothing from the records after its start."""
+"""A log that starts from a remote segment has the lineage of all records before its start, and nothing of those after it."""
 
 from dataclasses import replace
 
@@ -6,12 +6,13 @@ import builders
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from contract.remote_log_metadata.steps import brought_to
-from fixtures.broker.logs import LogWorkshop, client_batch, end_marker
+from fixtures.broker.logs import LogWorkshop, ManualClock, client_batch, end_marker
 
 TIERED = LogConfig(remote_storage_enable=True)
 IDLE, BUSY, OPEN, DECIDED, GIVEN_UP = range(1, 6)
@@ -41,6 +42,26 @@ async def _write_old_leader(log: PartitionLog) -> None:
     await log.roll_active()
 
 
+async def _copy(
+    log: PartitionLog,
+    from_offset: int,
+    metadata: InMemoryRemoteLogMetadataManager,
+    storage: InMemoryRemoteStorageManager,
+) -> None:
+    for rolled in log.rolled_segments(from_offset):
+        epochs = log.leader_epochs.entries_in_range(rolled.base_offset, rolled.end_offset + 1)
+        segment = builders.remote_segment(
+            log.topic_id_partition,
+            rolled.base_offset,
+            rolled.end_offset,
+            {each.epoch: each.start_offset for each in epochs},
+        )
+        segment = replace(segment, segment_size_bytes=rolled.size_bytes)
+        async with log.segment_data(rolled.base_offset) as data:
+            await storage.copy_log_segment_data(segment, data)
+        await brought_to(metadata, segment)
+
+
 @pytest.mark.parametrize(
     ("log_start_offset", "producers"),
     [
@@ -54,18 +75,7 @@ async def test_epochs_and_producers_are_those_at_the_leaders_local_start(
     metadata, storage = InMemoryRemoteLogMetadataManager(), InMemoryRemoteStorageManager()
     old = await workshop.open(TIERED)
     await _write_old_leader(old)
-    for rolled in old.rolled_segments(log_start_offset):
-        epochs = old.leader_epochs.entries_in_range(rolled.base_offset, rolled.end_offset + 1)
-        segment = builders.remote_segment(
-            old.topic_id_partition,
-            rolled.base_offset,
-            rolled.end_offset,
-            {each.epoch: each.start_offset for each in epochs},
-        )
-        segment = replace(segment, segment_size_bytes=rolled.size_bytes)
-        async with old.segment_data(rolled.base_offset) as data:
-            await storage.copy_log_segment_data(segment, data)
-        await brought_to(metadata, segment)
+    await _copy(old, log_start_offset, metadata, storage)
     other_disk = LogWorkshop(workshop.root / "follower")
     other_disk.root.mkdir()
     try:
@@ -81,3 +91,25 @@ async def test_epochs_and_producers_are_those_at_the_leaders_local_start(
         }
     finally:
         await other_disk.close()
+
+
+@pytest.mark.parametrize("offset", [2, 3])
+async def test_a_log_start_that_was_set_back_is_in_the_lineage(
+    workshop: LogWorkshop, offset: int
+) -> None:
+    """The manager deletes segments whose epochs are older than the lineage."""
+    metadata, storage = InMemoryRemoteLogMetadataManager(), InMemoryRemoteStorageManager()
+    old = await workshop.open(TIERED)
+    for start_offset, leader_epoch in ((0, 1), (2, 4)):
+        for _ in range(2):
+            await old.append(client_batch(), leader_epoch=leader_epoch)
+        await old.roll_active()
+        await old.increase_log_start_offset(start_offset)
+        await _copy(old, start_offset, metadata, storage)
+    assert old.leader_epochs.as_map() == {4: 2}
+
+    tail = Tail(old.topic_id_partition, TIERED, ManualClock(), lambda _: None)
+    await LogRestoration(metadata, storage).bootstrap_follower(
+        tail, offset=offset, epoch=4, log_start_offset=0, admit=lambda: None
+    )
+    assert tail.leader_epochs.as_map() == {1: 0, 4: 2}

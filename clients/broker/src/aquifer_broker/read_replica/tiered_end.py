@@ -11,11 +11,7 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.log.tail.remote_only import TieredEnd
-from aquifer_broker.tiering.restore.remote_part import (
-    fetch_leader_epochs,
-    fetch_producer_snapshot,
-    find_remote_part,
-)
+from aquifer_broker.tiering.restore.remote_part import fetch_lineage, fetch_producer_snapshot
 
 
 class TieredEnds:
@@ -35,12 +31,9 @@ class TieredEnds:
         if last is None:
             raise UnavailableError(f"the source has no segment with offset {end - 1} of {tip}")
         epochs, stable_offset = await asyncio.gather(
-            fetch_leader_epochs(self._storage, last, [last]), self._stable_offset(last, end)
+            fetch_lineage(self._metadata, self._storage, last, start),
+            self._stable_offset(last, end),
         )
-        if epochs[0].start_offset > start:
-            # Its leader had forgotten the older epochs.
-            listed = await find_remote_part(self._metadata, tip)
-            epochs = await fetch_leader_epochs(self._storage, last, listed.finished)
         lineage = LeaderEpochCache([*(e for e in epochs if e.start_offset < end), *following])
         while stable_offset is None:
             # The snapshot of an earlier segment gives a lower bound.

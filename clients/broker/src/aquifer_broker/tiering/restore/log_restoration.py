@@ -26,6 +26,7 @@ from aquifer_broker.tiering.restore.remote_part import (
     RemotePart,
     epochs_named_by,
     fetch_leader_epochs,
+    fetch_lineage,
     fetch_producer_snapshot,
     find_remote_part,
 )
@@ -197,7 +198,7 @@ class LogRestoration:
         epochs: Sequence[LeaderEpochEntry] = ()
         snapshot: bytes | None = None
         if last is not None:
-            epochs = await fetch_leader_epochs(self._storage, last, remote.finished)
+            epochs = await fetch_lineage(self._metadata, self._storage, last, remote.start_offset)
             snapshot = await fetch_producer_snapshot(self._storage, last)
         start = min(remote.start_offset, remote.end_offset)
         restart = partial(

@@ -124,6 +124,24 @@ async def fetch_leader_epochs(
     return LeaderEpochCache([*older, *checkpoint]).entries
 
 
+async def fetch_lineage(
+    metadata: RemoteLogMetadataManager,
+    storage: RemoteStorageManager,
+    last: RemoteLogSegmentMetadata,
+    log_start_offset: int,
+) -> Sequence[LeaderEpochEntry]:
+    """The lineage from a log start up to the end of a segment. Raises as `fetch_leader_epochs`.
+
+    The older segments are listed only if the segment's leader had forgotten their epochs, as before a rebuild set the start back.
+    """
+    epochs = await fetch_leader_epochs(storage, last, [last])
+    if epochs[0].start_offset <= log_start_offset:
+        return epochs
+    listed = await find_remote_part(metadata, last.topic_id_partition)
+    older = [each for each in listed.finished if _reach(each) < _reach(last)]
+    return await fetch_leader_epochs(storage, last, [*older, last])
+
+
 async def fetch_producer_snapshot(
     storage: RemoteStorageManager, last: RemoteLogSegmentMetadata
 ) -> bytes | None:

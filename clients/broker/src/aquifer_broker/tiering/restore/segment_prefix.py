@@ -27,7 +27,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import AppendedBatch
-from aquifer_broker.tiering.restore.remote_part import fetch_leader_epochs, fetch_producer_snapshot
+from aquifer_broker.tiering.restore.remote_part import fetch_lineage, fetch_producer_snapshot
 
 logger = structlog.get_logger(__name__)
 
@@ -59,7 +59,9 @@ class SegmentPrefix:
         Raises:
             AquiferError: Remote storage failed or did not respond in time; nothing was changed.
         """
-        epochs = LeaderEpochCache(await fetch_leader_epochs(self._storage, segment, [segment]))
+        epochs = LeaderEpochCache(
+            await fetch_lineage(self._metadata, self._storage, segment, log_start_offset)
+        )
         epochs.truncate_from_end(last_offset + 1)
         producers = await self.producers(segment, last_offset, epochs, log_start_offset)
         await log.restart_from_remote(
