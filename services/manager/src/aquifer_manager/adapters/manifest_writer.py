@@ -45,7 +45,8 @@ class ManifestWriter:
         self._interval_s = interval_s
         self._due_s = 0.0
         self._unsupported_until_s = 0.0
-        self._tidy_due_s = clock.monotonic_s() + _TIDY_INTERVAL_S
+        self._tidy_due_s = 0.0
+        self._settled = ("", 0)
         self._exported_version = 0
         self._written: tuple[int, bytes] | None = None
 
@@ -90,9 +91,15 @@ class ManifestWriter:
         if self._written != (stored, data):
             await self._put(cluster_id, first, data)
         if first.settled_version and self._clock.monotonic_s() >= self._tidy_due_s:
-            self._tidy_due_s = self._clock.monotonic_s() + _TIDY_INTERVAL_S
+            await self._tidy(cluster_id, first.settled_version)
+
+    async def _tidy(self, cluster_id: str, settled_version: int) -> None:
+        """Deletes the hand-overs that were obsolete an interval ago. A replica of the bucket may get a deletion before a manifest."""
+        self._tidy_due_s = self._clock.monotonic_s() + _TIDY_INTERVAL_S
+        (earlier_id, version), self._settled = self._settled, (cluster_id, settled_version)
+        if earlier_id == cluster_id:
             obsolete = manifest_pb2.DeleteHandOversRequest(
-                cluster_id=cluster_id, until_version=first.settled_version
+                cluster_id=cluster_id, until_version=min(version, settled_version)
             )
             await call_unary(self._manifests.DeleteHandOvers, obsolete)
 
