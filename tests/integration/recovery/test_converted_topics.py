@@ -135,10 +135,14 @@ async def test_a_log_without_records_continues_at_the_offset_of_its_hand_over(cl
 
 @pytest.mark.parametrize("has_hand_over", [True, False])
 async def test_a_compacted_topic_whose_conversion_only_the_segments_show_keeps_its_records(
-    cluster, has_hand_over
+    cluster, has_hand_over, tmp_path
 ):
     await alter(cluster, "cleanup.policy=compact")
     await cluster.wait_for_manifest(lambda each: each["topics"][0]["configs"])
+    # The disk returns from a snapshot, which has the start of the log and the same leader epoch.
+    old_disk = shutil.copytree(cluster.log_dir(1), tmp_path / "old disk")
+    [segment] = old_disk.glob("**/t-0/*.log")
+    segment.write_bytes(segment.read_bytes()[:-1])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ManifestWriter, "_write", _do_nothing)
         await cluster.json(CONVERT)
@@ -148,6 +152,7 @@ async def test_a_compacted_topic_whose_conversion_only_the_segments_show_keeps_i
     for folder in ("journal",) if has_hand_over else ("journal", "conversions"):
         shutil.rmtree(cluster.store / "_aquifer" / folder, ignore_errors=True)
     cluster.lose_disks(1)
+    old_disk.rename(cluster.log_dir(1))
     await cluster.lose_database()
 
     await cluster.json(APPLY)

@@ -4,10 +4,11 @@ import gzip
 from dataclasses import replace
 
 import pytest
-from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
+from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog, latest_logs
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     CONVERSION_FEATURE,
+    VERIFIED_CONVERSION_FEATURE,
     BrokerInfo,
     PartitionInfo,
     TopicInfo,
@@ -204,6 +205,21 @@ def test_cancelling_is_neither_proposed_nor_allowed_if_it_may_delete_an_only_cop
     assert "--unset" not in finding(now).remedy
 
 
+def test_a_compacted_topic_waits_while_only_some_of_its_brokers_verify_segments():
+    """The others would trust what an upgraded leader has uploaded without compacting it."""
+    upgraded = replace(BROKER, features=(CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE))
+    mixed = situation(Phase.TIERING, brokers=[BROKER, replace(upgraded, broker_id=2)])
+    assert next_phase(mixed).phase is Phase.DRAINING
+    check_convertible(replace(TOPIC, configs={"cleanup.policy": "compact"}), mixed.brokers)
+
+    now = compacted(mixed)
+    assert next_phase(now) == now.conversion
+    assert "brokers [1]" in finding(now).cause
+    for each in (BROKER, upgraded):
+        alike = replace(now, brokers=[each, replace(each, broker_id=2)])
+        assert next_phase(alike).phase is Phase.DRAINING
+
+
 def test_no_refusal_proposes_to_delete_the_segments_of_a_compacted_topic():
     before = {"cleanup.policy": "compact", "remote.storage.enable": "true"}
     for change in (COORDINATED, {"segment.ms": "1"}):
@@ -221,3 +237,13 @@ def test_a_hand_over_is_read_back_unless_it_is_damaged():
     for damaged in (b"", data[:-1], data[:-5] + b"x" + data[-4:], gzip.compress(b"[]")):
         with pytest.raises(CorruptDataError):
             HandOver.decode(damaged)
+
+
+def test_the_last_hand_over_of_a_log_counts_even_if_the_versions_are_equal():
+    """A sealed log can still get a marker."""
+    early, late = (
+        HandOver(version=7, topic_id=TOPIC.topic_id, topic="t", configs={}, logs=[log])
+        for log in (SealedLog(1, 5, 9, 9), SealedLog(1, 5, 9, 10))
+    )
+    for found in ([early, late], [late, early]):
+        assert list(latest_logs(found).values()) == late.logs

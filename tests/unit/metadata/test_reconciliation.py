@@ -194,21 +194,25 @@ def test_a_truncated_or_altered_manifest_is_detected():
                 decode(damaged)
 
 
+WHOLE = on_disk(1, epoch=2, active_base_offset=9)
+
+
 @pytest.mark.parametrize(
     ("reports", "is_needed"),
     [
-        ([on_disk(1, epoch=2), on_disk(2)], False),
-        ([on_disk(1, epoch=2)], True),
-        ([on_disk(1, epoch=2), on_disk(2, empty=True)], True),
-        ([on_disk(1, epoch=2), on_disk(2, start_offset=5)], True),
-        ([on_disk(1), on_disk(2)], True),
+        ([WHOLE, on_disk(2)], False),
+        ([WHOLE], True),
+        ([WHOLE, on_disk(2, empty=True)], True),
+        ([WHOLE, on_disk(2, start_offset=5)], True),
+        ([on_disk(1, active_base_offset=9), on_disk(2)], True),
+        ([on_disk(1, epoch=2, active_base_offset=8), on_disk(2, active_base_offset=9)], True),
     ],
 )
 def test_a_compacted_topic_keeps_its_segments_unless_every_replica_has_their_records(
     reports, is_needed
 ):
     restored = [known((1, 2), configs={"cleanup.policy": "compact"})]
-    [evidence] = select_topics(restored, reports, [remote(leader_epoch=2)], ())
+    [evidence] = select_topics(restored, reports, [remote(leader_epoch=2, end_offset=9)], ())
     [topic] = recovered_topics([evidence], (1, 2))
     assert evidence.has_needless_copies != is_needed
     assert is_converting_compacted(topic.configs) == is_needed

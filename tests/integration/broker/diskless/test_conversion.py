@@ -544,7 +544,7 @@ async def test_a_compacted_log_that_is_only_in_the_bucket_is_converted_and_not_c
         await cluster.replace_brokers(1, 2)
         assert await table.read(2) == [(0, "a", b"0"), (1, "b", b"1")]
         await eventually(
-            partial(cluster.sql, "SELECT 1 FROM conversion_report WHERE whole_log_epoch IS NULL")
+            partial(cluster.sql, "SELECT 1 FROM conversion_report WHERE whole_log_epoch = -1")
         )
         with pytest.raises(KafkaException, match="would delete the segments of partition 0"):
             await alter(cluster, "t", {"diskless.mode": None})

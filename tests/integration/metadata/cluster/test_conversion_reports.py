@@ -20,6 +20,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import ONLY_SHARD, log_key
 from aquifer_core.journal.store import StoredLog
+from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionStore
 from aquifer_metadata.domain.conversion import phases
 from fixtures.conversion import COORDINATED, hold_phase
 from fixtures.metadata.cluster_calls import create, fence, register, snapshot
@@ -104,3 +105,42 @@ async def test_only_the_present_leader_seeds_the_journal(
     )
     [result] = await GrpcClusterMetadata(metadata_channel).change_isrs([change])
     assert result.partition is None
+
+
+async def test_a_leader_without_its_whole_log_is_remembered_after_it(
+    metadata_server, metadata_channel, metadata_database
+):
+    """It stays a replica, and would lack those records if a cancellation deleted the segments."""
+    stub = ClusterMetadataServiceStub(metadata_channel)
+    for broker_id in (1, 2):
+        await register(
+            stub, broker_id, features=["replication", COORDINATED_FEATURE, CONVERSION_FEATURE]
+        )
+    await create(stub, "t", replication_factor=2)
+    await GrpcJournalStore(metadata_channel).claim("owner", "127.0.0.1:1")
+
+    async def is_whole_after_report(has_whole_log):
+        store = SqlConversionStore(metadata_database)
+        [now] = await store.situations()
+        [partition] = now.topic.partitions
+        progress = Progress(
+            key=log_key(now.topic.topic_id, 0),
+            conversion=now.conversion,
+            leader_epoch=partition.leader_epoch,
+            waits_for=Wait.NOTHING,
+            tiered_offset=0,
+            target_offset=0,
+            has_whole_log=has_whole_log,
+        )
+        await ConversionClient(metadata_channel, partition.leader).report([progress])
+        [now] = await store.situations()
+        assert now.report_of(partition)
+        return now.has_whole_log(partition)
+
+    with hold_phase(Phase.WAITING):
+        async with ClusterMetadataClient.connect(f"127.0.0.1:{metadata_server.port}") as client:
+            await client.alter_configs(ConfigResource.TOPIC, "t", COORDINATED)
+        assert await is_whole_after_report(True)
+        assert not await is_whole_after_report(False)
+        await fence(stub, (await snapshot(stub)).snapshot.topics[0].partitions[0].leader)
+        assert not await is_whole_after_report(True)

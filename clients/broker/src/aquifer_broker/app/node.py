@@ -18,6 +18,7 @@ from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
+    VERIFIED_CONVERSION_FEATURE,
     BrokerInfo,
 )
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
@@ -401,7 +402,7 @@ class BrokerNode:
                 DECLARED_STARTS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
-                    (COORDINATED_FEATURE, CONVERSION_FEATURE)
+                    (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)
                     if components.services.coordinated_wal
                     else ()
                 ),

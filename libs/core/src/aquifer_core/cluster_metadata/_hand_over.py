@@ -9,7 +9,6 @@ import json
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import AquiferError, CorruptDataError
@@ -82,9 +81,7 @@ class HandOver:
 
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
-    """Each partition as of its last attempt."""
-    return {
-        TopicIdPartition(each.topic_id, each.topic, log.partition): log
-        for each in sorted(hand_overs, key=attrgetter("version"))
-        for log in each.logs
-    }
+    """Each partition as of its last attempt. Within one version, a log's bounds only rise."""
+    logs = [(each, log) for each in hand_overs for log in each.logs]
+    logs.sort(key=lambda pair: (pair[0].version, pair[1]))
+    return {TopicIdPartition(each.topic_id, each.topic, log.partition): log for each, log in logs}

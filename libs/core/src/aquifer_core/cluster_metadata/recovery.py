@@ -37,6 +37,7 @@ class LocalLog:
         modified_ms: Newest modification time of its segment files, or 0.
         empty: It has never held a record.
         diskless: It refers to WAL files.
+        active_base_offset: The first offset of its last segment, and so a lower bound of its end; 0 if unknown.
     """
 
     topic: str
@@ -47,6 +48,7 @@ class LocalLog:
     modified_ms: int = 0
     empty: bool = False
     diskless: bool = False
+    active_base_offset: int = 0
 
 
 class _Part(Protocol):

@@ -160,4 +160,5 @@ def _local_log(log: pb.LocalLog) -> LocalLog:
         modified_ms=log.modified_ms,
         empty=log.empty,
         diskless=log.diskless,
+        active_base_offset=log.active_base_offset,
     )

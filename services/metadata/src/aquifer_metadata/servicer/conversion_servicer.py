@@ -76,7 +76,7 @@ def _report(message: pb.ConversionReport) -> Report:
         waits_for=Wait(message.waits_for),
         tiered_offset=message.tiered_offset,
         target_offset=message.target_offset,
-        has_whole_log=message.has_whole_log,
+        has_whole_log=message.has_whole_log if message.HasField("has_whole_log") else None,
     )
 
 

@@ -96,6 +96,7 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
         modified_ms=modified_ms,
         empty=empty,
         diskless=any(map(_has_placeholders, reversed(segments))),
+        active_base_offset=files.parse_base_offset(segments[-1].name) or 0,
     )
 
 

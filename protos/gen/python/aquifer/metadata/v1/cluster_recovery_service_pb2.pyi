@@ -498,6 +498,7 @@ class LocalLog(_message.Message):
     MODIFIED_MS_FIELD_NUMBER: _builtins.int
     EMPTY_FIELD_NUMBER: _builtins.int
     DISKLESS_FIELD_NUMBER: _builtins.int
+    ACTIVE_BASE_OFFSET_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name."""
     topic_id: _builtins.str
@@ -514,6 +515,8 @@ class LocalLog(_message.Message):
     """The log has never held a record."""
     diskless: _builtins.bool
     """The log refers to WAL files."""
+    active_base_offset: _builtins.int
+    """First offset of its last segment; 0 if unknown."""
     def __init__(
         self,
         *,
@@ -525,10 +528,11 @@ class LocalLog(_message.Message):
         modified_ms: _builtins.int = ...,
         empty: _builtins.bool = ...,
         diskless: _builtins.bool = ...,
+        active_base_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["diskless", b"diskless", "empty", b"empty", "leader_epoch", b"leader_epoch", "modified_ms", b"modified_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_base_offset", b"active_base_offset", "diskless", b"diskless", "empty", b"empty", "leader_epoch", b"leader_epoch", "modified_ms", b"modified_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,7 +26,7 @@ from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health
 from aquifer.metadata.v1 import journal_service_pb2 as aquifer_dot_metadata_dot_v1_dot_journal__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/metadata/v1/conversion_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a)aquifer/metadata/v1/journal_service.proto\"\x97\x01\n\x18ReportConversionsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x36\n\x07reports\x18\x02 \x03(\x0b\x32%.aquifer.metadata.v1.ConversionReport\x12\x30\n\x03log\x18\x03 \x01(\x0b\x32#.aquifer.metadata.v1.CoordinatedLog\"\xa1\x01\n\x10\x43onversionReport\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\nconversion\x18\x02 \x01(\t\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x11\n\twaits_for\x18\x04 \x01(\t\x12\x15\n\rtiered_offset\x18\x05 \x01(\x03\x12\x15\n\rtarget_offset\x18\x06 \x01(\x03\x12\x15\n\rhas_whole_log\x18\x07 \x01(\x08\"\x1b\n\x19ReportConversionsResponse\"*\n\x16ListConversionsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"\xb2\x01\n\x17ListConversionsResponse\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05phase\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12;\n\x07pending\x18\x04 \x03(\x0b\x32*.aquifer.metadata.v1.PendingConversionStep\x12+\n\x07\x66inding\x18\x05 \x01(\x0b\x32\x1a.aquifer.common.v1.Finding\"k\n\x15PendingConversionStep\x12\x16\n\tpartition\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04text\x18\x03 \x01(\t\x12\x0e\n\x06\x66or_ms\x18\x04 \x01(\x03\x42\x0c\n\n_partition2\xf9\x01\n\x11\x43onversionService\x12t\n\x11ReportConversions\x12-.aquifer.metadata.v1.ReportConversionsRequest\x1a..aquifer.metadata.v1.ReportConversionsResponse(\x01\x12n\n\x0fListConversions\x12+.aquifer.metadata.v1.ListConversionsRequest\x1a,.aquifer.metadata.v1.ListConversionsResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/metadata/v1/conversion_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a)aquifer/metadata/v1/journal_service.proto\"\x97\x01\n\x18ReportConversionsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x36\n\x07reports\x18\x02 \x03(\x0b\x32%.aquifer.metadata.v1.ConversionReport\x12\x30\n\x03log\x18\x03 \x01(\x0b\x32#.aquifer.metadata.v1.CoordinatedLog\"\xb8\x01\n\x10\x43onversionReport\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\nconversion\x18\x02 \x01(\t\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x11\n\twaits_for\x18\x04 \x01(\t\x12\x15\n\rtiered_offset\x18\x05 \x01(\x03\x12\x15\n\rtarget_offset\x18\x06 \x01(\x03\x12\x1a\n\rhas_whole_log\x18\x07 \x01(\x08H\x00\x88\x01\x01\x42\x10\n\x0e_has_whole_log\"\x1b\n\x19ReportConversionsResponse\"*\n\x16ListConversionsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"\xb2\x01\n\x17ListConversionsResponse\x12\r\n\x05topic\x18\x01 \x01(\t\x12\r\n\x05phase\x18\x02 \x01(\t\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12;\n\x07pending\x18\x04 \x03(\x0b\x32*.aquifer.metadata.v1.PendingConversionStep\x12+\n\x07\x66inding\x18\x05 \x01(\x0b\x32\x1a.aquifer.common.v1.Finding\"k\n\x15PendingConversionStep\x12\x16\n\tpartition\x18\x01 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x0c\n\x04text\x18\x03 \x01(\t\x12\x0e\n\x06\x66or_ms\x18\x04 \x01(\x03\x42\x0c\n\n_partition2\xf9\x01\n\x11\x43onversionService\x12t\n\x11ReportConversions\x12-.aquifer.metadata.v1.ReportConversionsRequest\x1a..aquifer.metadata.v1.ReportConversionsResponse(\x01\x12n\n\x0fListConversions\x12+.aquifer.metadata.v1.ListConversionsRequest\x1a,.aquifer.metadata.v1.ListConversionsResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,15 +36,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REPORTCONVERSIONSREQUEST']._serialized_start=145
   _globals['_REPORTCONVERSIONSREQUEST']._serialized_end=296
   _globals['_CONVERSIONREPORT']._serialized_start=299
-  _globals['_CONVERSIONREPORT']._serialized_end=460
-  _globals['_REPORTCONVERSIONSRESPONSE']._serialized_start=462
-  _globals['_REPORTCONVERSIONSRESPONSE']._serialized_end=489
-  _globals['_LISTCONVERSIONSREQUEST']._serialized_start=491
-  _globals['_LISTCONVERSIONSREQUEST']._serialized_end=533
-  _globals['_LISTCONVERSIONSRESPONSE']._serialized_start=536
-  _globals['_LISTCONVERSIONSRESPONSE']._serialized_end=714
-  _globals['_PENDINGCONVERSIONSTEP']._serialized_start=716
-  _globals['_PENDINGCONVERSIONSTEP']._serialized_end=823
-  _globals['_CONVERSIONSERVICE']._serialized_start=826
-  _globals['_CONVERSIONSERVICE']._serialized_end=1075
+  _globals['_CONVERSIONREPORT']._serialized_end=483
+  _globals['_REPORTCONVERSIONSRESPONSE']._serialized_start=485
+  _globals['_REPORTCONVERSIONSRESPONSE']._serialized_end=512
+  _globals['_LISTCONVERSIONSREQUEST']._serialized_start=514
+  _globals['_LISTCONVERSIONSREQUEST']._serialized_end=556
+  _globals['_LISTCONVERSIONSRESPONSE']._serialized_start=559
+  _globals['_LISTCONVERSIONSRESPONSE']._serialized_end=737
+  _globals['_PENDINGCONVERSIONSTEP']._serialized_start=739
+  _globals['_PENDINGCONVERSIONSTEP']._serialized_end=846
+  _globals['_CONVERSIONSERVICE']._serialized_start=849
+  _globals['_CONVERSIONSERVICE']._serialized_end=1098
 # @@protoc_insertion_point(module_scope)

@@ -80,7 +80,7 @@ class ConversionReport(_message.Message):
     target_offset: _builtins.int
     """The phase needs the records before this offset tiered."""
     has_whole_log: _builtins.bool
-    """The leader's disk has the log from its start, so that its segments in the store are only copies."""
+    """The leader's disk has the log from its start, so that its segments in the store are only copies. Unset by release 0.4.0."""
     def __init__(
         self,
         *,
@@ -90,13 +90,15 @@ class ConversionReport(_message.Message):
         waits_for: _builtins.str = ...,
         tiered_offset: _builtins.int = ...,
         target_offset: _builtins.int = ...,
-        has_whole_log: _builtins.bool = ...,
+        has_whole_log: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_whole_log", b"_has_whole_log", "has_whole_log", b"has_whole_log"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conversion", b"conversion", "has_whole_log", b"has_whole_log", "key", b"key", "leader_epoch", b"leader_epoch", "target_offset", b"target_offset", "tiered_offset", b"tiered_offset", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_whole_log", b"_has_whole_log", "conversion", b"conversion", "has_whole_log", b"has_whole_log", "key", b"key", "leader_epoch", b"leader_epoch", "target_offset", b"target_offset", "tiered_offset", b"tiered_offset", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__has_whole_log: _TypeAlias = _typing.Literal["has_whole_log"]  # noqa: Y015
+    _WhichOneofArgType__has_whole_log: _TypeAlias = _typing.Literal["_has_whole_log", b"_has_whole_log"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_whole_log) -> _WhichOneofReturnType__has_whole_log | None: ...
 
 Global___ConversionReport: _TypeAlias = ConversionReport  # noqa: Y015
 

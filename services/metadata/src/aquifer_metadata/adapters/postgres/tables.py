@@ -305,7 +305,7 @@ conversion_report = Table(
     Column("log_start_offset", BigInteger),
     Column("released_epoch", Integer),
     Column("producers", LargeBinary),
-    # The leader epoch, if the leader has the log from its start. A flag would outlive a report that an older release records.
+    # The leader epoch, if the leader has the log from its start; -1 once a leader has not. A flag would outlive a report that an older release records.
     Column("whole_log_epoch", Integer),
 )
 

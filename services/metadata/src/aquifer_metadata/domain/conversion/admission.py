@@ -4,9 +4,14 @@ from collections.abc import Container, Iterable
 
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
-from aquifer_core.cluster_metadata.topology import CONVERSION_FEATURE, BrokerInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    CONVERSION_FEATURE,
+    VERIFIED_CONVERSION_FEATURE,
+    BrokerInfo,
+    TopicInfo,
+)
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import DISKLESS_MODE
+from aquifer_core.config.topic import DISKLESS_MODE, is_converting_compacted
 
 from aquifer_metadata.domain.conversion.ports import Situation
 
@@ -34,20 +39,27 @@ def check_copies_redundant(now: Situation, tiered: Container[int]) -> None:
     ]
     if unproven:
         remedy = (
-            f"cancelling would delete the segments of partition {unproven[0]}, and no leader has confirmed that its disk has"
+            f"cancelling would delete the segments of partition {unproven[0]}, and not every replica is known to have"
             " those records; let the conversion finish, or retry if a leader has just changed"
         )
         raise refusal(DISKLESS_MODE, "leader", remedy)
 
 
 def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
-    """Cause and remedy if a broker would ignore the seal, otherwise empty. A replica without a lease may only be paused."""
+    """Cause and remedy if a broker would ignore the seal or bring an erased key back, otherwise empty.
+
+    A replica without a lease may only be paused. An older leader of a compacted log relies on its predecessor having compacted
+    what it uploaded, which a leader that verifies does not do.
+    """
     replicas = {broker_id for each in topic.partitions for broker_id in each.replicas}
-    lacking = [
-        each.broker_id
+    features = {
+        each.broker_id: each.features
         for each in brokers
-        if (each.alive or each.broker_id in replicas) and CONVERSION_FEATURE not in each.features
-    ]
-    if not lacking:
-        return ""
-    return f"brokers {lacking} cannot convert topics; upgrade them and set remote.log.storage.enable=true"
+        if each.alive or each.broker_id in replicas
+    }
+    if lacking := [key for key, each in features.items() if CONVERSION_FEATURE not in each]:
+        return f"brokers {lacking} cannot convert topics; upgrade them and set remote.log.storage.enable=true"
+    older = [key for key, each in features.items() if VERIFIED_CONVERSION_FEATURE not in each]
+    if is_converting_compacted(topic.configs) and 0 < len(older) < len(features):
+        return f"brokers {older} upload compacted logs by the rules of an earlier release; finish the upgrade"
+    return ""

@@ -27,7 +27,7 @@ class Report:
     waits_for: Wait
     tiered_offset: int
     target_offset: int
-    has_whole_log: bool = False
+    has_whole_log: bool | None = None
     changed_ms: int = 0
 
 
@@ -64,11 +64,11 @@ class Situation:
         return is_paused and is_converting_compacted(configs) and not self.conversion.since_ms
 
     def has_whole_log(self, partition: PartitionInfo) -> bool:
-        """Whether the present leader has said, in any phase, that its disk has the log from its start."""
+        """Whether the present leader has said, in any phase, that its disk has the log from its start, and no leader has denied that."""
         report = self.reports.get(partition.partition)
         return (
             report is not None
-            and report.has_whole_log
+            and bool(report.has_whole_log)
             and report.leader_epoch == partition.leader_epoch
             and partition.leader != NO_LEADER
         )

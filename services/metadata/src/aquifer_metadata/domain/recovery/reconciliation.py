@@ -34,6 +34,7 @@ class RemotePartition:
     Attributes:
         copied_ms: Time of the newest copy.
         start_offset: The first offset that they have and that is not deleted.
+        end_offset: The offset after their last.
         has_leader: A leader has announced itself to this database. For an unknown topic that is an Apache Kafka broker.
     """
 
@@ -43,6 +44,7 @@ class RemotePartition:
     leader_epoch: int
     copied_ms: int
     start_offset: int = 0
+    end_offset: int = 0
     has_leader: bool = False
 
 
@@ -109,14 +111,14 @@ class TopicEvidence:
 
     @property
     def has_needless_copies(self) -> bool:
-        """Whether that conversion has left every replica in place, each with all the records of the segments."""
+        """Whether that conversion has left every replica in place, each from the segments' start, and one up to their end."""
         return self.has_missed_conversion and all(map(self._is_on_disks, self.remote.values()))
 
     def _is_on_disks(self, remote: RemotePartition) -> bool:
         known = self.restored.partition(remote.partition) if self.restored else None
         holders = self.local.get(remote.partition, {})
         whole = {
-            broker_id: log.leader_epoch
+            broker_id: log
             for broker_id, log in holders.items()
             if log.start_offset <= remote.start_offset and not (log.empty or log.diskless)
         }
@@ -124,7 +126,12 @@ class TopicEvidence:
             known is not None
             and remote.partition not in self.strays
             and whole.keys() >= set(known.replicas)
-            and max(whole.values(), default=-1) >= remote.leader_epoch
+            # A leader rolls its log before the segments are copied.
+            and any(
+                log.leader_epoch >= remote.leader_epoch
+                and log.active_base_offset >= remote.end_offset
+                for log in whole.values()
+            )
         )
 
 

@@ -31,16 +31,19 @@ IS_CONVERTING: Final = literal_column(f"configs ? '{CONVERSION}'", Boolean)
 
 _NOW_MS: Final = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _PROGRESS: Final = ("conversion", "leader_epoch", "waits_for", "tiered_offset", "target_offset")
-_COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers", "whole_log_epoch")
+_COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers")
+# It stays for the whole conversion: that leader is still a replica, and does not fetch the older records from a successor.
+_WAS_PARTIAL: Final = -1
 # Needs no lock: a report counts only while its phase and leader epoch are the current ones.
 _REPORT: Final = text(f"""
-INSERT INTO conversion_report AS r (topic_id, partition, {", ".join(_COLUMNS)}, changed_ms)
+INSERT INTO conversion_report AS r (topic_id, partition, {", ".join(_COLUMNS)}, whole_log_epoch, changed_ms)
 SELECT topic_id, partition, :conversion, leader_epoch, :waits_for, :tiered_offset, :target_offset,
   :log_start_offset, :released_epoch, :producers, :whole_log_epoch, {_NOW_MS}
 FROM topic_partition JOIN topic USING (topic_id)
 WHERE topic_id = :topic_id AND partition = :partition AND leader = :broker_id AND leader_epoch = :leader_epoch
   AND configs ->> '{CONVERSION}' = :conversion
 ON CONFLICT (topic_id, partition) DO UPDATE SET {", ".join(f"{each} = excluded.{each}" for each in _COLUMNS)},
+  whole_log_epoch = CASE r.whole_log_epoch WHEN {_WAS_PARTIAL} THEN r.whole_log_epoch ELSE excluded.whole_log_epoch END,
   changed_ms = CASE WHEN (r.conversion, r.tiered_offset) = (excluded.conversion, excluded.tiered_offset)
     THEN r.changed_ms ELSE excluded.changed_ms END
 """)
@@ -124,6 +127,7 @@ async def _transactions(connection: AsyncConnection, topic_id: KafkaUuid) -> int
 
 def _row(report: Report, log: StoredLog | None) -> dict[str, Any]:
     topic_id, partition = split_key(report.key)
+    whole_log_epochs = {True: report.leader_epoch, False: _WAS_PARTIAL, None: None}
     return asdict(report) | {
         "topic_id": to_uuid(topic_id),
         "partition": partition,
@@ -131,5 +135,5 @@ def _row(report: Report, log: StoredLog | None) -> dict[str, Any]:
         "log_start_offset": log and log.bounds.log_start_offset,
         "released_epoch": log and log.bounds.released_epoch,
         "producers": log and log.producers,
-        "whole_log_epoch": report.leader_epoch if report.has_whole_log else None,
+        "whole_log_epoch": whole_log_epochs[report.has_whole_log],
     }

@@ -32,13 +32,14 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 
 _REMOTE_PARTITIONS: Final = text("""
 SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader, last.event_timestamp_ms AS copied_ms,
-  greatest(p.earliest_log_offset, (
-    SELECT min(start_offset) FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)) AS start_offset,
+  greatest(p.earliest_log_offset, span.start_offset) AS start_offset, span.end_offset,
   greatest(p.highest_leader_epoch, (
     SELECT max(leader_epoch) FROM remote_log_epoch e WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
 FROM remote_log_partition p, LATERAL (
   SELECT event_timestamp_ms FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition
-  ORDER BY start_offset DESC LIMIT 1) last
+  ORDER BY start_offset DESC LIMIT 1) last, LATERAL (
+  SELECT min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset FROM remote_log_segment s
+  WHERE s.topic_id = p.topic_id AND s.partition = p.partition) span
 WHERE p.delete_state IS NULL
 """)
 _JOURNAL_LOGS: Final = text("""
