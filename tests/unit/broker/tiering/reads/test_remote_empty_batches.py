@@ -43,8 +43,7 @@ class Tiered:
             offsets = offsets_of(b"".join(batches))
             aborted = log.aborted_transactions(0, log.log_end_offset)
             aborted = [each for each in aborted if each.last_offset in offsets]
-            segment = Segment(tip=log.topic_id_partition, batches=batches, aborted=aborted)
-            await put(segment, self._bench.storage, self._bench.metadata)
+            await self.put(batches, aborted=aborted)
         log.update_highest_offset_in_remote_storage(offsets[-1])
         await log.apply_local_retention()
         assert log.local_log_start_offset == offsets[-1] + 1
@@ -62,6 +61,10 @@ class Tiered:
                     segment_id=lost.segment_id, event_timestamp_ms=1, state=state, broker_id=1
                 )
             )
+
+    async def put(self, batches, **fields):
+        segment = Segment(tip=self.log.topic_id_partition, batches=batches, **fields)
+        await put(segment, self._bench.storage, self._bench.metadata)
 
     async def fetch(self, request, deadline_s):
         self.asked.append(request.fetch_offset)
@@ -145,3 +148,18 @@ async def test_a_read_passes_a_gap_only_once_it_is_accepted(tiered, is_listed):
 
     tiered.log.losses.gaps = lambda: [Gap(0, 2, 4, accepted=True)]
     assert RecordBatch((await tiered.read(2)).records).last_offset == 3
+
+
+@pytest.mark.parametrize("guessed", [{0: 0, 5: 4}, {5: 4}])
+async def test_a_late_segment_is_read_although_its_epoch_seemed_to_begin_after_it(tiered, guessed):
+    """A lineage that is put together from segments gives the offsets of a missing one to the epoch before."""
+    await tiered.fill("rr|rr|rr|r")
+    await tiered.lose(2, is_listed=False)
+    tiered.log.leader_epochs.clear()
+    for entry in guessed.items():
+        tiered.log.leader_epochs.assign(*entry)
+    with pytest.raises(OffsetOutOfRangeError):
+        await tiered.read(2)
+
+    await tiered.put(segments_of("rr|rr")[1], epochs={5: 2})
+    assert offsets_of((await tiered.read(2)).records) == [2, 3]

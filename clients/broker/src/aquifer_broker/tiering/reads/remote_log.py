@@ -1,5 +1,6 @@
 """Remote log access for request handlers."""
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import takewhile
@@ -11,6 +12,7 @@ from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.producers.outcomes import distinct_transactions
 from aquifer_core.segment import IsolationLevel
@@ -156,7 +158,25 @@ class TieredRemoteLog:
                 return read
 
     async def _read(self, request: RemoteReadRequest) -> ReadRecords:
-        epochs = request.log.leader_epochs
+        """Also tries the next leader epoch, whose start is only a guess if a segment was missing when the lineage was restored.
+
+        An epoch has one start, so a segment that has an earlier offset in it is of the same lineage.
+        """
+        epochs, offset = request.log.leader_epochs, request.fetch_offset
+        try:
+            return await self._read_in(request, epochs)
+        except OffsetOutOfRangeError as error:
+            entries = list(epochs.entries)
+            number = bisect_right(entries, offset, key=lambda each: each.start_offset)
+            if number == len(entries):
+                raise
+            entries[number] = LeaderEpochEntry(entries[number].epoch, offset)
+            try:
+                return await self._read_in(request, LeaderEpochCache(entries))
+            except OffsetOutOfRangeError:
+                raise error from None
+
+    async def _read_in(self, request: RemoteReadRequest, epochs: LeaderEpochCache) -> ReadRecords:
         epoch = epochs.epoch_for_offset(request.fetch_offset)
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         return await self._reads.read(
