@@ -106,7 +106,7 @@ async def test_a_full_disk_stays_online_when_a_topic_is_deleted(tmp_path, monkey
 
     async with manager_of(tmp_path) as manager:
         await write(manager)
-        monkeypatch.setattr(Path, "write_text", fail)
+        monkeypatch.setattr(trash, "write_atomically", fail)
 
         await manager.discard_log("events", 0)
 

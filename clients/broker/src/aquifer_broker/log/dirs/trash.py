@@ -17,9 +17,9 @@ import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
-from aquifer_broker.log.atomic_file import fsync_directory
+from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, read_topic_id
-from aquifer_broker.log.errors import LogStorageError
+from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 
 logger = structlog.get_logger(__name__)
 
@@ -55,8 +55,8 @@ def write_note(directory: Path, partition: TopicIdPartition, log_start_offset: i
         "log_start_offset": log_start_offset,
     }
     try:
-        (directory / NOTE_NAME).write_text(json.dumps(note))
-    except OSError as error:
+        write_atomically(directory / NOTE_NAME, json.dumps(note).encode())
+    except (OSError, TooManyOpenFilesError) as error:
         logger.warning("trash_note_not_written", path=str(directory), error=str(error))
 
 
