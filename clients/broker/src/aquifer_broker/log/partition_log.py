@@ -422,7 +422,7 @@ class PartitionLog(Log):
     @property
     def may_be_compacted(self) -> bool:
         """Whether compaction may have removed records that another replica has, under the present policy or an earlier one."""
-        return self.config.compact or self._state.cleaned.first_dirty_offset > 0
+        return self.config.compact or self._state.was_compacted
 
     async def flush(self) -> None:
         """fsync up to the end offset; moves the recovery point."""

@@ -21,6 +21,7 @@ class LogState(BaseState):
             `finished`.
         finished: Closed segments whose final index entries are not flushed yet.
         cleaned: Progress of compaction.
+        was_compacted: The log may lack records that another replica has. It stays set, unlike `cleaned`.
         closed: No more segments will be ended.
         epochs_saved: Whether the leader epoch checkpoint is up to date.
         may_lack_records: Local files were lost that remote storage may have; set until the two were compared.
@@ -34,6 +35,7 @@ class LogState(BaseState):
     recovery_point: int
     finished: list[LogSegment] = field(default_factory=list)
     cleaned: CleanerCheckpoint = field(default_factory=CleanerCheckpoint)
+    was_compacted: bool = False
     closed: bool = False
     epochs_saved: bool = True
     may_lack_records: bool = False
@@ -52,6 +54,12 @@ class LogState(BaseState):
             return self.recovery_point
         unfinished = (*self.finished, self.segments.active)
         return min(self.recovery_point, *(segment.base_offset for segment in unfinished))
+
+    def note_compacted(self) -> None:
+        """Sets `was_compacted` durably. Call it before the log changes. Blocks the first time."""
+        if not self.was_compacted:
+            self.cleaned.save(self.directory)
+            self.was_compacted = True
 
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
         """Iterate from the segment that may hold an offset, tolerating changes while the caller awaits.

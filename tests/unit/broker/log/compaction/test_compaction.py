@@ -187,6 +187,23 @@ async def test_follower_of_a_compacted_log_recognizes_duplicates(workshop):
     assert await contents(follower) == "a=3"
 
 
+@pytest.mark.parametrize("is_compacted", [True, False])
+async def test_a_replica_remembers_compaction_under_a_later_policy(workshop, is_compacted):
+    """A conversion must not keep another replica's value whose tombstone is gone here."""
+    log, follower = await workshop.open(CONFIG), await workshop.open(name="copy-0")
+    for text in ("a=1 b=1", "a=2", "c=1"):
+        await write(log, text)
+    if is_compacted:
+        assert await log.compact(SETTINGS)
+    for batch in await batches(log):
+        await follower.append(batch.data, leader_epoch=0, origin=AppendOrigin.REPLICATION)
+    await log.truncate_to(2)
+
+    restarted = [await workshop.open(name=name) for name in ("events-0", "copy-0")]
+
+    assert [each.may_be_compacted for each in (follower, *restarted)] == [is_compacted] * 3
+
+
 async def shapes(log):
     return [(each.base_offset, each.record_count) for each in await batches(log)]
 

@@ -62,6 +62,8 @@ def append_records(
         return earlier
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
     first_offset, last_offset = plan.batches[0].base_offset, plan.batches[-1].last_offset
+    if origin is AppendOrigin.REPLICATION and not is_diskless and _has_holes(state, batches):
+        state.note_compacted()
     segment = _segment_for(state, resources, plan, plan.size_bytes + extra_bytes, now_ms)
     if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
         segment = _change_kind(state, resources, first_offset, now_ms)
@@ -75,6 +77,12 @@ def append_records(
     return AppendInfo(
         first_offset, last_offset, plan.log_append_time_ms, state.log_start_offset, plan.size_bytes
     )
+
+
+def _has_holes(state: LogState, batches: Sequence[RecordBatch]) -> bool:
+    """Whether a leader's batches lack records at some offsets that they add to the log."""
+    offsets = batches[-1].last_offset + 1 - state.log_end_offset
+    return sum(batch.record_count for batch in batches) < offsets
 
 
 def _admit(

@@ -1,4 +1,4 @@
-"""A partition's compaction progress. Losing the file only causes the log to be compacted again."""
+"""A partition's compaction progress. The file exists in every log that compaction has changed, here or on the replica that it was copied from."""
 
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,6 +31,11 @@ class CleanerCheckpoint(NamedTuple):
         except (CorruptIndexError, ValueError):
             return cls().save(directory)
         return found if found.first_dirty_offset <= active_base_offset else cls().save(directory)
+
+    @staticmethod
+    def exists(directory: Path) -> bool:
+        """Whether a log has the file. Blocks."""
+        return (directory / _NAME).exists()
 
     def save(self, directory: Path) -> "CleanerCheckpoint":
         """Writes the file durably and returns this checkpoint. Blocks."""

@@ -216,12 +216,14 @@ class LogCompactor:
                     raise _RoundAbortedError
                 if staged is not None:
                     with self._guard:
+                        await on_disk(state.note_compacted)
                         await swap_segments(state, self._resources(), group, staged)
                     removed_bytes += _size(group) - staged.size_bytes
         async with self._lock:
             self._check()
             state.cleaned = CleanerCheckpoint(batches.end_offset, batches.next_horizon_ms)
             await on_disk(state.cleaned.save, state.directory)
+            state.was_compacted = True
         logger.info(
             "log_compacted",
             partition=str(state.topic_id_partition),

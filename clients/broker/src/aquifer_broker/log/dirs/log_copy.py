@@ -16,6 +16,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
+from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.dirs.guard import LogGuard
 from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, leave_note
 from aquifer_broker.log.disk_work import on_disk
@@ -126,6 +127,8 @@ class LogCopy:
         write_atomically(self.target / LEADER_EPOCH_CHECKPOINT_NAME, epochs)
         if (path := self._state.directory / SYNCED_EPOCH_NAME).exists():
             write_atomically(self.target / path.name, _read(path))
+        if self._state.was_compacted:
+            CleanerCheckpoint().save(self.target)
         if is_check_due(self._state.directory):
             require_check(self.target)
         leave_note(self.target, MOVED_FROM_NAME, self._source_id)

@@ -145,6 +145,7 @@ def _load(
         epochs_saved=epochs.entries == saved_epochs,
         may_lack_records=may_lack_records,
         cleaned=CleanerCheckpoint.load(directory, segments[-1].base_offset),
+        was_compacted=CleanerCheckpoint.exists(directory),
     )
 
 

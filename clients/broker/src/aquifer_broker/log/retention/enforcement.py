@@ -102,10 +102,12 @@ def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bo
     """
     if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
         return False
+    end = state.end_of(segment)
     if (
         state.config.is_converting
         and state.config.copied_to_remote
-        and state.log_start_offset < min(state.cleaned.first_dirty_offset, state.end_of(segment))
+        and state.was_compacted
+        and state.log_start_offset < min(state.cleaned.first_dirty_offset or end, end)
     ):
         return False
     summary = state.segments.diskless.get(segment)
