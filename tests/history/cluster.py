@@ -16,6 +16,7 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.ports import hold_ports
 from aquifer_standalone.stack import Stack
+from fixtures.faulty_s3 import FaultyS3
 from fixtures.metadata.cluster_calls import fence
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -40,6 +41,7 @@ class Cluster(Stack):
         self.storage_links = {}
         self.coordinator_links = {}
         self.journal_links = {}
+        self.store_proxy = None
         self.metadata = None
         self.segments = None
         self.traffic = None
@@ -218,7 +220,15 @@ class Cluster(Stack):
 
 @asynccontextmanager
 async def running_cluster(
-    data_dir, broker_properties, lease_s=LEASE_S, coordinators=0, *, brokers=None, manager=None
+    data_dir,
+    broker_properties,
+    lease_s=LEASE_S,
+    coordinators=0,
+    *,
+    brokers=None,
+    manager=None,
+    metadata=None,
+    store_proxy=False,
 ):
     """`brokers` has each one's own properties, by number. A failure inside the context gets the state of the cluster as a note."""
     settings = quick_settings(
@@ -230,6 +240,7 @@ async def running_cluster(
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
             "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000",
             "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "3600",
+            **(metadata or {}),
         },
         # A rebuild waits three of these intervals for a sign that the cluster is alive elsewhere.
         storage={"AQUIFER_STORAGE_METADATA__INTERVAL_S": "1"},
@@ -252,6 +263,11 @@ async def running_cluster(
             replace(settings, broker_overrides=brokers or {}),
             running.enter_context(proxy_process()),
         )
+        if store_proxy:
+            cluster.store_proxy = running.enter_context(FaultyS3(cluster.s3.target))
+            storage = cluster.supervisor.child("storage")
+            endpoint = {"AQUIFER_STORAGE_S3__ENDPOINT": cluster.store_proxy.address}
+            storage.spec = replace(storage.spec, env={**storage.spec.env, **endpoint})
         try:
             await running.enter_async_context(cluster)
         except ProcessFailedError as error:

@@ -129,11 +129,11 @@ async def _rebuild(site, rng):
     await cluster.expect_status(1, "a lost database is unnoticed", "aquifer metadata rebuild")
     await asyncio.gather(*(site.child(name).stop() for name in _stopped_for_rebuild(site)))
     site.ledger.rebuilds += 1
-    await _until_recovery(site, lambda state: not state.live_brokers)
+    await until_recovery(site, lambda state: not state.live_brokers)
     command = ["metadata", "rebuild", "--apply"]
     if rng.random() < 0.5:
         attempt = asyncio.create_task(cluster.aquifer(*command))
-        is_halfway = _until_recovery(
+        is_halfway = until_recovery(
             site, lambda state: attempt.done() or AWAITED_JOURNAL in state.awaited_brokers
         )
         with suppress(TimeoutError):
@@ -159,7 +159,7 @@ async def _rebuild(site, rng):
         await site.grow(topic, site.partitions[topic])
 
 
-async def _until_recovery(site, condition):
+async def until_recovery(site, condition):
     async with connect(site.cluster.address("metadata")) as channel:
 
         async def holds():

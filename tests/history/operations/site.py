@@ -39,23 +39,11 @@ def topics_of(shape):
     }
 
 
-class Site:
-    """Attributes:
-    added: The settings of the brokers that operations have added, by number.
-    convertible: The topics that were created to be converted, the newest last.
-    to_scrub: The topics that have lost an object.
-    """
+class BaseSite:
+    """The processes, commands and bucket of a cluster."""
 
-    def __init__(self, cluster, shape):
-        self.cluster, self.shape = cluster, shape
-        self.topics = topics_of(shape)
-        self.partitions = dict.fromkeys(self.topics, 1)
-        self.ledger = Ledger()
-        self.applications = Applications(cluster, self.ledger, self.partitions)
-        self.added = {}
-        self.convertible = []
-        self.to_scrub = set()
-        self.replica, self.replicas_started = None, 0
+    def __init__(self, cluster):
+        self.cluster = cluster
 
     def child(self, name):
         return self.cluster.supervisor.child(name)
@@ -74,6 +62,49 @@ class Site:
             return outcome
 
         return await eventually(attempt, timeout_s=RECOVERY_S, interval_s=1)
+
+    async def tiered_until(self):
+        return await eventually(self.cluster.tiered_until, timeout_s=RECOVERY_S, interval_s=0.5)
+
+    def objects(self, prefix):
+        return list(self.cluster.s3.target.client().list_objects(BUCKET, prefix, recursive=True))
+
+    def content(self, key):
+        with closing(self.cluster.s3.target.client().get_object(BUCKET, key)) as response:
+            return response.read()
+
+    async def until_in_manifest(self, topic):
+        """Until then, the loss of the database would take a topic's settings with it."""
+        version = (await eventually(self.cluster.metadata.snapshot, timeout_s=RECOVERY_S)).version
+
+        def is_stored():
+            newest = max(each.object_name for each in self.objects("_aquifer/clusters/"))
+            manifest = json.loads(gzip.decompress(self.content(newest)))
+            return manifest["version"] >= version and any(
+                each["name"] == topic for each in manifest["topics"]
+            )
+
+        await eventually(lambda: asyncio.to_thread(is_stored), timeout_s=RECOVERY_S, interval_s=0.5)
+
+
+class Site(BaseSite):
+    """Attributes:
+    added: The settings of the brokers that operations have added, by number.
+    convertible: The topics that were created to be converted, the newest last.
+    to_scrub: The topics that have lost an object.
+    """
+
+    def __init__(self, cluster, shape):
+        super().__init__(cluster)
+        self.shape = shape
+        self.topics = topics_of(shape)
+        self.partitions = dict.fromkeys(self.topics, 1)
+        self.ledger = Ledger()
+        self.applications = Applications(cluster, self.ledger, self.partitions)
+        self.added = {}
+        self.convertible = []
+        self.to_scrub = set()
+        self.replica, self.replicas_started = None, 0
 
     async def kafka(self, request, done_if="\0"):
         """As `succeeds`, for `request(admin_client)`."""
@@ -108,29 +139,6 @@ class Site:
             done_if="INVALID_PARTITIONS",
         )
         self.partitions[topic] = count
-
-    async def tiered_until(self):
-        return await eventually(self.cluster.tiered_until, timeout_s=RECOVERY_S, interval_s=0.5)
-
-    def objects(self, prefix):
-        return list(self.cluster.s3.target.client().list_objects(BUCKET, prefix, recursive=True))
-
-    def content(self, key):
-        with closing(self.cluster.s3.target.client().get_object(BUCKET, key)) as response:
-            return response.read()
-
-    async def until_in_manifest(self, topic):
-        """Until then, the loss of the database would take a topic's settings with it."""
-        version = (await eventually(self.cluster.metadata.snapshot, timeout_s=RECOVERY_S)).version
-
-        def is_stored():
-            newest = max(each.object_name for each in self.objects("_aquifer/clusters/"))
-            manifest = json.loads(gzip.decompress(self.content(newest)))
-            return manifest["version"] >= version and any(
-                each["name"] == topic for each in manifest["topics"]
-            )
-
-        await eventually(lambda: asyncio.to_thread(is_stored), timeout_s=RECOVERY_S, interval_s=0.5)
 
     async def until_progress(self):
         """Until every partition has acknowledged a new record, and a new transaction has committed."""
