@@ -299,6 +299,7 @@ async def test_the_most_complete_replica_leads(cluster, complete_replica_survive
 
 async def test_a_broker_copies_again_what_the_store_has_only_a_manifest_of(cluster):
     await cluster.start(1)
+    await fill(cluster, "whole", COLD)  # A store that has no newest segment counts as a wrong one.
     await fill(cluster, "orders", TIERED)
     log = log_of(cluster, "orders")
     await log.roll_active()

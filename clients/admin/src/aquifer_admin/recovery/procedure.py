@@ -156,7 +156,7 @@ async def plan(
                 offline or brokers or state.outdated or chosen.result.source == "manifest"
             ):
                 restore = chosen
-        accepted = await _accepted_gaps(metadata, restore)
+        accepted = await _accepted_gaps(metadata, restore, state.cluster_id if state else "")
     return Plan(
         topic=topic,
         offline=offline,
@@ -170,9 +170,13 @@ async def plan(
     )
 
 
-async def _accepted_gaps(metadata: Metadata, restore: ClusterRestore | None) -> AcceptedGaps:
-    """The database's, or for the coordinated partitions of a restore also the manifest's."""
-    recorded = gaps_by_partition(await metadata.snapshot())
+async def _accepted_gaps(
+    metadata: Metadata, restore: ClusterRestore | None, cluster_id: str
+) -> AcceptedGaps:
+    """The database's, or for the coordinated partitions of a restore also the manifest's. `cluster_id` is the database's."""
+    # A new database has no gaps, and a snapshot would make it record a position.
+    is_new = restore is not None and restore.result.cluster_id != cluster_id
+    recorded = {} if is_new else gaps_by_partition(await metadata.snapshot())
     found = {key: [x.offsets for x in gaps if x.accepted] for key, gaps in recorded.items()}
     for log in restore.result.known_logs if restore else ():
         found[log.topic_id, log.partition] = [gap_from_pb(x).offsets for x in log.accepted_gaps]
