@@ -91,7 +91,7 @@ async def test_a_broker_that_has_died_alone_is_recognised_by_two_clocks(
     assert await fate(lost, doubtful) == expected
 
 
-@pytest.mark.parametrize("reason", ["stored last", "it has reached the owner", "a missing round"])
+@pytest.mark.parametrize("reason", ["stored last", "it has reached the owner"])
 async def test_a_batch_stays_if_its_broker_may_well_have_committed_it(lost, reason):
     bucket = lost.bucket
     doubtful, later = bucket.upload(keys=[A]), bucket.upload(OTHER, keys=[A])
@@ -100,13 +100,26 @@ async def test_a_batch_stays_if_its_broker_may_well_have_committed_it(lost, reas
     if reason == "stored last":
         bucket.mirror(placed(doubtful, 1))
         doubtful = bucket.upload((3, 3), keys=[A])
-    elif reason == "a missing round":
-        bucket.order()
     else:
         entries.append(bucket.upload(keys=[B]))
     first = 1 + (reason == "stored last")
     bucket.mirror(*(placed(each, at) for at, each in enumerate(entries, first)))
     assert await fate(lost, doubtful) in ("appended", "reported")
+
+
+@pytest.mark.parametrize("writer", [SAME, RESTARTED, OTHER])
+@pytest.mark.parametrize(
+    ("keys", "expected"), [([A], "left out"), ([A, B], "overwrites"), ([B], "reported")]
+)
+async def test_a_batch_of_a_missing_round_does_not_silently_undo_a_later_write(
+    lost, writer, keys, expected
+):
+    bucket = lost.bucket
+    acknowledged = bucket.upload(keys=keys, time_ms=0)
+    bucket.order(placed(acknowledged, 1))
+    bucket.now_ms += 10
+    bucket.mirror(placed(bucket.upload(writer, keys=[A], time_ms=10), 1 + len(keys)))
+    assert await fate(lost, acknowledged) == expected
 
 
 @pytest.mark.parametrize(

@@ -117,7 +117,7 @@ class _Rebuild:
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
         self._floor = 0
-        self._may_judge = False
+        self._lacks_rounds = False
         self._files: dict[WalFileId, WalFile] = {}
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments: defaultdict[LogKey, list[Segment]] = defaultdict(list)
@@ -170,8 +170,7 @@ class _Rebuild:
         )
         self._result.damage += found.damage
         self._first_epochs = found.first_epochs
-        # A round that cannot be read may have placed any batch.
-        self._may_judge = not found.damage
+        self._lacks_rounds = bool(found.damage)
         self._files = {each.id: each for each in in_order_of_arrival(await self._wal.scan())}
         self._floor = max(shards.wal_floor, found.wal_epoch, *(each.epoch for each in self._files))
         self._take_bounds(found)
@@ -191,9 +190,9 @@ class _Rebuild:
             self._result.damage.append("the mirror is missing, so recent records may appear twice")
 
     async def write(self, *, keep_stale: bool) -> RebuiltJournal:
-        stale = None
-        if self._may_judge:
-            stale = StaleBatches(self._spool, self._first_epochs, self._files, self._wal)
+        stale = StaleBatches(
+            self._spool, self._first_epochs, self._files, self._wal, lacks_rounds=self._lacks_rounds
+        )
         writer = None
         if version := self._restore.result.version:
             writer = GenerationWriter(
@@ -211,7 +210,7 @@ class _Rebuild:
                 some, await in_parallel(map(self._start_of, some)), strict=True
             ):
                 by_key = self._logs[key].is_compacted and not keep_stale
-                verdicts = await stale.judge(key, is_compacted=by_key) if stale else {}
+                verdicts = await stale.judge(key, is_compacted=by_key)
                 await self._replay(key, tiered, producers, writer, verdicts)
                 advance(1)
         if writer is not None:

@@ -136,8 +136,8 @@ class LogReplay:
     ) -> Iterator[bytes]:
         """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional one: the outcome of its transaction is unknown. Nothing is left out if the
-        mirror is known to lack entries of this log, because any of the batches may then have been acknowledged.
+        No marker follows a transactional one: the outcome of its transaction is unknown. If the mirror is known to
+        lack entries of this log, any of the batches may have been acknowledged, so only superseded ones are left out.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
         self._leader_epoch += _EPOCH_STEP
@@ -152,7 +152,8 @@ class LogReplay:
                 continue
             where = coordinates_of(RecordBatch(each.placeholder))
             verdict = verdicts.get(where) if verdicts else None
-            if verdict is Verdict.LEAVE_OUT and is_whole and not each.was_accepted:
+            is_spare = verdict is Verdict.SUPERSEDED or (verdict is Verdict.LEAVE_OUT and is_whole)
+            if is_spare and not each.was_accepted:
                 self.stale.append(where.file)
                 continue
             self.reordered_from, first = mirrored_end, self.end_offset

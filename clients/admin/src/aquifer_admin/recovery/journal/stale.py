@@ -35,6 +35,9 @@ class Verdict(Enum):
     OVERWRITE = auto()
     """It is appended for the sake of other records, although it undoes later writes of some keys."""
     LEAVE_OUT = auto()
+    """It undoes later writes of some keys, and was not acknowledged unless its log has a gap."""
+    SUPERSEDED = auto()
+    """Later writes have all its keys, so compaction would remove it even if it was acknowledged."""
 
 
 class _Placed(NamedTuple):
@@ -52,8 +55,11 @@ class StaleBatches:
         first_epochs: Mapping[int, int],
         files: Mapping[WalFileId, WalFile],
         wal: StoredFiles,
+        *,
+        lacks_rounds: bool = False,
     ) -> None:
-        """`first_epochs` has the WAL epoch of each term's first round in the mirror."""
+        """`first_epochs` has the WAL epoch of each term's first round in the mirror. A round that it lacks may have placed any batch."""
+        self._lacks_rounds = lacks_rounds
         self._spool = spool
         self._files = files
         self._wal = wal
@@ -74,14 +80,16 @@ class StaleBatches:
                 if (offset := each.batch.base_offset) not in keys:
                     keys[offset] = await self._keys(each.batch) - {None}
                 overwritten |= own & keys[offset]
-            is_spare = any(_is_restart(each.file, where.file) for each in later) or (
-                bool(own) and overwritten == own
+            is_superseded = bool(own) and overwritten == own
+            is_spare = is_superseded or (
+                not self._lacks_rounds and any(_is_restart(x.file, where.file) for x in later)
             )
-            if overwritten:
-                is_left_out = is_spare and producer not in needed
-                verdicts[where] = Verdict.LEAVE_OUT if is_left_out else Verdict.OVERWRITE
-            else:
+            if not overwritten:
                 verdicts[where] = Verdict.APPEND
+            elif not is_spare or producer in needed:
+                verdicts[where] = Verdict.OVERWRITE
+            else:
+                verdicts[where] = Verdict.SUPERSEDED if is_superseded else Verdict.LEAVE_OUT
             if batch.producer_id >= 0 and not is_spare:
                 needed.add(producer)
         return verdicts
@@ -144,7 +152,9 @@ class StaleBatches:
             or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS
         )
         if other[1:3] == file[1:3]:
-            return is_later_owner or is_late
+            return is_later_owner or is_late or self._lacks_rounds
+        if self._lacks_rounds and placed.batch.max_timestamp_ms > batch.max_timestamp_ms:
+            return True
         is_absent = is_later_owner and self._last_terms.get(file[1:3], 0) < term
         return is_late or is_absent or _is_restart(other, file)
 
