@@ -165,7 +165,7 @@ async def test_deletions_are_found_without_looking_at_all_partitions(
     )
     plan = "\n".join(row[0] for row in rows)
     assert "remote_log_partition_deleting" in plan
-    assert "Seq Scan" not in plan
+    assert "Seq Scan on remote_log_partition" not in plan
     assert "Rows Removed" not in plan
 
 

@@ -146,12 +146,15 @@ async def change_text(
 
 async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
     """Returns what is lost with each of these topics that exists and has records."""
-    snapshot = await session.metadata.snapshot()
-    losses = [
-        await loss_by_deletion(session, snapshot, each)
-        for each in snapshot.topics
-        if each.name in names
-    ]
+    try:
+        snapshot = await session.metadata.snapshot()
+        losses = [
+            await loss_by_deletion(session, snapshot, each)
+            for each in snapshot.topics
+            if each.name in names
+        ]
+    except AquiferError as error:
+        return [f"The records could not be counted: {error.message}."]
     return [text for each in losses if (text := each.text)]
 
 
