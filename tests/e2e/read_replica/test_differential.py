@@ -299,8 +299,13 @@ async def test_the_trash_gives_deleted_segments_to_the_replica(source):
     await eventually(restored.exists, SETTLE_S, 0.2)
     assert await restored.values(offsets) == expected
     if source.process == "kafka":
-        status = (await command.run("status", "--json")).document
-        [left] = [each for each in status["findings"] if each["subject"] == restored.topic]
+
+        async def findings():
+            """There are none while a broker's last report has pending deletions."""
+            status = (await command.run("status", "--json")).document
+            return [each for each in status["findings"] if each["subject"] == restored.topic]
+
+        [left] = await eventually(findings, SETTLE_S, 1)
         assert "was restored from the trash" in left["cause"]
         remedy = re.search("`aquifer (.*)`", left["remedy"])[1]
         await command.json(*shlex.split(remedy.replace("HOST:PORT", source.suite.bootstrap)))

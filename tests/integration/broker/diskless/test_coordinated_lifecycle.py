@@ -145,7 +145,7 @@ async def test_an_undo_returns_every_record_and_a_final_deletion_frees_everythin
     assert [each.value() for each in read] == [b"first", b"second", b"third"]
 
     await cluster.any.services.metadata.delete_topics(["t"])
-    await cluster.sql("UPDATE remote_log_partition SET delete_event_timestamp_ms = 0 RETURNING 1")
+    await command.json("trash", "empty", "t", "--yes")
     await eventually(lambda: not cluster.wal_files())
     assert await is_empty(cluster, "coordinated_chunk")
     assert await is_empty(cluster, "coordinated_log")
