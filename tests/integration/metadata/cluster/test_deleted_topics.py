@@ -74,9 +74,9 @@ class Service:
         return (await call_unary(self.trash.GetDisposal, request)).keep_ms
 
     async def listed(self, name=""):
-        request = trash_pb.ListDeletedTopicsRequest(topic=name)
+        request = trash_pb.ListTrashedTopicsRequest(topic=name)
         async with aclosing(
-            call_stream(self.trash.ListDeletedTopics, request, deadline_s=60)
+            call_stream(self.trash.ListTrashedTopics, request, deadline_s=60)
         ) as pages:
             return [each async for page in pages for each in page.topics]
 

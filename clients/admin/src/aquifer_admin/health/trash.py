@@ -22,7 +22,7 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
     """Returns None if the service cannot say; other checks report why. The store's trash is too large to list each time."""
     try:
         state = await metadata.describe_trash()
-        count = sum(len(page.topics) for page in await metadata.list_deleted_topics())
+        count = sum(len(page.topics) for page in await metadata.list_trashed_topics())
     except AquiferError:
         return None
     notice = None

@@ -245,8 +245,8 @@ class Metadata(Peer):
 
         trash = TrashServiceStub(self.channel)
         self.describe_trash = Unary(self, trash.DescribeTrash, trash_pb2.DescribeTrashRequest)
-        self.list_deleted_topics = Stream(
-            self, trash.ListDeletedTopics, trash_pb2.ListDeletedTopicsRequest
+        self.list_trashed_topics = Stream(
+            self, trash.ListTrashedTopics, trash_pb2.ListTrashedTopicsRequest
         )
         self.release_deleted_topics = Unary(
             self, trash.ReleaseDeletedTopics, trash_pb2.ReleaseDeletedTopicsRequest

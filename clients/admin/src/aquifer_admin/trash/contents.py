@@ -109,7 +109,7 @@ def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
 
 async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[DeletedTopic]:
     """Returns the deleted topics with a name, or all, the latest first."""
-    pages = await metadata.list_deleted_topics(topic=name, with_sizes=True)
+    pages = await metadata.list_trashed_topics(topic=name, with_sizes=True)
     found = (
         DeletedTopic(
             topic=each.name,

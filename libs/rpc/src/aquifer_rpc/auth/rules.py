@@ -91,7 +91,7 @@ _SERVICES: Final = {
         "AwaitClusterStopped": Rule(_OPERATOR, audited=True),
         "ClaimCluster": Rule(_OPERATOR, audited=True),
         "PutHandOver": Rule(_BROKER),
-        "GetHandOvers": Rule(_OPERATOR),
+        "GetHandOvers": Rule(_OPERATOR, audited=True),
         "DeleteHandOvers": Rule(_MANAGER, audited=True),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
@@ -137,7 +137,7 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.TrashService": {
         "DescribeTrash": Rule(_ANY),
         "GetDisposal": Rule(_ANY),
-        "ListDeletedTopics": Rule(_ANY),
+        "ListTrashedTopics": Rule(_ANY),
         "GetTopicFates": Rule(_BROKER),
         "ReleaseDeletedTopics": Rule(_OPERATOR, audited=True),
         "ReserveRestoredTopic": Rule(_OPERATOR, audited=True),

@@ -28,13 +28,13 @@ class TrashServicer(TrashServiceServicer):
         segment_id = convert.segment_id_from_pb(request.segment_id)
         return pb.GetDisposalResponse(**asdict(await self._store.disposal(segment_id)))
 
-    async def ListDeletedTopics(
-        self, request: pb.ListDeletedTopicsRequest, context: object
-    ) -> AsyncIterator[pb.ListDeletedTopicsResponse]:
+    async def ListTrashedTopics(
+        self, request: pb.ListTrashedTopicsRequest, context: object
+    ) -> AsyncIterator[pb.ListTrashedTopicsResponse]:
         if request.topic:
             check_topic_name(request.topic)
         async for page in self._store.deleted_topics(request.topic, with_sizes=request.with_sizes):
-            yield pb.ListDeletedTopicsResponse(
+            yield pb.ListTrashedTopicsResponse(
                 topics=(pb.DeletedTopic(**each._asdict()) for each in page)
             )
 

@@ -135,7 +135,7 @@ class GetDisposalResponse(_message.Message):
 Global___GetDisposalResponse: _TypeAlias = GetDisposalResponse  # noqa: Y015
 
 @_typing.final
-class ListDeletedTopicsRequest(_message.Message):
+class ListTrashedTopicsRequest(_message.Message):
     """Requests deleted topics."""
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -158,7 +158,7 @@ class ListDeletedTopicsRequest(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ListDeletedTopicsRequest: _TypeAlias = ListDeletedTopicsRequest  # noqa: Y015
+Global___ListTrashedTopicsRequest: _TypeAlias = ListTrashedTopicsRequest  # noqa: Y015
 
 @_typing.final
 class DeletedTopic(_message.Message):
@@ -215,7 +215,7 @@ class DeletedTopic(_message.Message):
 Global___DeletedTopic: _TypeAlias = DeletedTopic  # noqa: Y015
 
 @_typing.final
-class ListDeletedTopicsResponse(_message.Message):
+class ListTrashedTopicsResponse(_message.Message):
     """A page of deleted topics."""
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -236,7 +236,7 @@ class ListDeletedTopicsResponse(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ListDeletedTopicsResponse: _TypeAlias = ListDeletedTopicsResponse  # noqa: Y015
+Global___ListTrashedTopicsResponse: _TypeAlias = ListTrashedTopicsResponse  # noqa: Y015
 
 @_typing.final
 class GetTopicFatesRequest(_message.Message):

@@ -48,10 +48,10 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalResponse.FromString,
                 _registered_method=True)
-        self.ListDeletedTopics = channel.unary_stream(
-                '/aquifer.metadata.v1.TrashService/ListDeletedTopics',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsResponse.FromString,
+        self.ListTrashedTopics = channel.unary_stream(
+                '/aquifer.metadata.v1.TrashService/ListTrashedTopics',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsResponse.FromString,
                 _registered_method=True)
         self.GetTopicFates = channel.unary_unary(
                 '/aquifer.metadata.v1.TrashService/GetTopicFates',
@@ -95,7 +95,7 @@ class TrashServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ListDeletedTopics(self, request, context):
+    def ListTrashedTopics(self, request, context):
         """Lists the deleted topics that can be restored, by topic id.
 
         Errors: none beyond the service's.
@@ -151,10 +151,10 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalResponse.SerializeToString,
             ),
-            'ListDeletedTopics': grpc.unary_stream_rpc_method_handler(
-                    servicer.ListDeletedTopics,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsResponse.SerializeToString,
+            'ListTrashedTopics': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListTrashedTopics,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsResponse.SerializeToString,
             ),
             'GetTopicFates': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTopicFates,
@@ -241,7 +241,7 @@ class TrashService:
             _registered_method=True)
 
     @staticmethod
-    def ListDeletedTopics(request,
+    def ListTrashedTopics(request,
             target,
             options=(),
             channel_credentials=None,
@@ -254,9 +254,9 @@ class TrashService:
         return grpc.experimental.unary_stream(
             request,
             target,
-            '/aquifer.metadata.v1.TrashService/ListDeletedTopics',
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListDeletedTopicsResponse.FromString,
+            '/aquifer.metadata.v1.TrashService/ListTrashedTopics',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashedTopicsResponse.FromString,
             options,
             channel_credentials,
             insecure,

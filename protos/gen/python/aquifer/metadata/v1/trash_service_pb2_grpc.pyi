@@ -47,7 +47,7 @@ class TrashServiceStub:
 
     Errors: none beyond the service's.
     """
-    ListDeletedTopics: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListDeletedTopicsRequest, _trash_service_pb2.ListDeletedTopicsResponse]
+    ListTrashedTopics: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashedTopicsRequest, _trash_service_pb2.ListTrashedTopicsResponse]
     """Lists the deleted topics that can be restored, by topic id.
 
     Errors: none beyond the service's.
@@ -94,7 +94,7 @@ class TrashServiceAsyncStub(TrashServiceStub):
 
     Errors: none beyond the service's.
     """
-    ListDeletedTopics: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListDeletedTopicsRequest, _trash_service_pb2.ListDeletedTopicsResponse]  # type: ignore[assignment]
+    ListTrashedTopics: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashedTopicsRequest, _trash_service_pb2.ListTrashedTopicsResponse]  # type: ignore[assignment]
     """Lists the deleted topics that can be restored, by topic id.
 
     Errors: none beyond the service's.
@@ -152,11 +152,11 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def ListDeletedTopics(
+    def ListTrashedTopics(
         self,
-        request: _trash_service_pb2.ListDeletedTopicsRequest,
+        request: _trash_service_pb2.ListTrashedTopicsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_trash_service_pb2.ListDeletedTopicsResponse], _abc.AsyncIterator[_trash_service_pb2.ListDeletedTopicsResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_trash_service_pb2.ListTrashedTopicsResponse], _abc.AsyncIterator[_trash_service_pb2.ListTrashedTopicsResponse]]:
         """Lists the deleted topics that can be restored, by topic id.
 
         Errors: none beyond the service's.
