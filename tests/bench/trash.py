@@ -22,6 +22,7 @@ _SEGMENTS = 10_000
 
 async def measure():
     count, partition = scaled(_SEGMENTS), builders.topic_id_partition()
+    began_s = {}
     metadata = {"AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "86400"}
     async with _stack(Store.EMBEDDED, metadata=metadata, fsync=False) as (stack, relay):
         storage = GrpcRemoteStorageManager()
@@ -33,6 +34,10 @@ async def measure():
             await storage.copy_log_segment_data(whole, segment.data)
             await storage.delete_log_segment_data(whole)
 
+        def progress(step, _total):
+            began_s[step] = time.monotonic()
+            return lambda _: None
+
         await in_parallel(map(copy_and_delete, range(count)))
         await storage.close()
         addresses = {name: (stack.address(name),) for name in ("storage", "metadata", "manager")}
@@ -41,7 +46,9 @@ async def measure():
             started_s = time.monotonic()
             trash = await read_trash(session, partition.topic)
             listed_s = time.monotonic()
-            done = await restore_segments(session, trash, partition.topic, None, new_name="back")
+            done = await restore_segments(
+                session, trash, partition.topic, None, new_name="back", progress=progress
+            )
             ended_s = time.monotonic()
             relay.use(NEAR)
         assert [each.segments for each in done.partitions] == [count], done.failures
@@ -49,5 +56,6 @@ async def measure():
     return {
         "list_s": listed_s - started_s,
         "restore_s": ended_s - started_s,
+        "of_which_metadata_s": ended_s - began_s["recording segments"],
         "data_objects_copied": len(copied),
     }

@@ -2,6 +2,7 @@
 
 import re
 from contextlib import aclosing
+from dataclasses import replace
 
 import builders
 import psycopg
@@ -244,3 +245,64 @@ async def test_a_reservation_is_found_again_and_what_it_got_is_disowned_with_it(
 
     topic_id = KafkaUuid.parse(reserved.topic_id)
     assert await service.marked() == [TopicIdPartition(topic_id, "back", each) for each in (0, 1)]
+
+
+async def record(service, segments):
+    request = trash_pb.RecordRestoredSegmentsRequest(
+        segments=map(convert.segment_metadata_to_pb, segments)
+    )
+    return (await call_unary(service.trash.RecordRestoredSegments, request)).is_recorded
+
+
+def run_of(partition, *starts):
+    """Segments of ten offsets, in two leader epochs each."""
+    return [
+        replace(
+            builders.segment(partition=partition, size_bytes=1).metadata,
+            start_offset=start,
+            end_offset=start + 9,
+            segment_leader_epochs={start // 10: start, start // 10 + 1: start + 5},
+        )
+        for start in starts
+    ]
+
+
+async def reserved_partition(service, name):
+    reserved = await service.reserve(name, KafkaUuid.random(), 1)
+    return TopicIdPartition(KafkaUuid.parse(reserved.topic_id), name, 0)
+
+
+async def test_segments_recorded_together_leave_the_rows_of_single_writes(service):
+    together, singly = [await reserved_partition(service, name) for name in ("one", "two")]
+    assert await record(service, run_of(together, 0, 10))
+    assert await record(service, run_of(together, 30))
+    for each in run_of(singly, 0, 10, 30):
+        await brought_to(service.rlmm, each)
+
+    own = "{topic_id,topic,segment_id,sequence,created_at_ms,updated_at_ms,timestamp_ms,event_timestamp_ms,broker_id,reason,trace_id}"
+    for table in ("partition", "segment", "segment_epoch", "epoch", "segment_event"):
+        one, two = service.sql(
+            f"SELECT jsonb_agg(each ORDER BY each::text) FROM remote_log_{table} r,"
+            f" LATERAL (SELECT to_jsonb(r) - '{own}'::text[] - 'custom_metadata' AS each) x GROUP BY topic_id"
+        )
+        assert one == two, table
+
+
+async def test_only_segments_that_continue_a_restored_partition_are_recorded_together(service):
+    partition, live = await reserved_partition(service, "back"), await service.topic()
+    first = run_of(partition, 0, 10)
+    assert await record(service, first)
+
+    for segments in (
+        first,
+        run_of(partition, 15),
+        run_of(partition, 20, 25),
+        run_of(partition, 30, 20),
+        [*run_of(partition, 20), *run_of(live, 30)],
+        run_of(live, 0),
+        [],
+    ):
+        assert not await record(service, segments)
+    await service.release(partition.topic_id)
+    assert not await record(service, run_of(partition, 20))
+    assert service.sql("SELECT count(*) FROM remote_log_segment") == [(2,)]

@@ -2,9 +2,10 @@
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Final
 
-from aquifer.common.v1.segment_pb2 import StoredSegment
+from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadata, StoredSegment
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.errors import (
@@ -16,15 +17,18 @@ from aquifer_core.errors import (
 from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_rpc.convert.health import gap_to_pb
 
-from aquifer_admin.output.progress import Progress, unobserved
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.progress import Advance, Progress, unobserved
 from aquifer_admin.output.values import as_time
-from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegments
+from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegment, PlannedSegments
 from aquifer_admin.recovery.rebuilding import plan_segments, write_segments
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
 
 _REPLACE_ATTEMPTS: Final = 5
 _GAPS_A_CALL: Final = 10_000
+_SEGMENTS_A_CALL: Final = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,7 +168,10 @@ async def restore_segments(
             advance(len(page.segments))
     # No broker works on the new topic, so a copy that an interrupted run has started is finished.
     planned = await plan_segments(metadata, segments, offline=True)
-    failures += (await write_segments(metadata, planned, progress)).values()
+    advance = progress("recording segments", len(segments))
+    await in_parallel(_record_in_pages(metadata, each, advance) for each in planned.values())
+    rest = await plan_segments(metadata, segments, offline=True)
+    failures += (await write_segments(metadata, rest, progress)).values()
     for each in (each for plans in planned.values() for each in plans):
         if each.action in (Action.SUPERSEDED, Action.HOLD):
             await session.storage.delete_log_segment_data(metadata=each.metadata)
@@ -182,6 +189,27 @@ async def restore_segments(
         partitions=partitions,
         failures=failures,
     )
+
+
+async def _record_in_pages(
+    metadata: Metadata, plans: Sequence[PlannedSegment], advance: Advance
+) -> None:
+    """Records a partition's new segments for as long as they simply continue it."""
+    unknown = (each for each in plans if each.action in (Action.ADD, Action.FINISH))
+    new = list(takewhile(lambda each: not each.is_known, unknown))
+    for start in range(0, len(new), _SEGMENTS_A_CALL):
+        page = [_with_custom_metadata(x.stored) for x in new[start : start + _SEGMENTS_A_CALL]]
+        if not (await metadata.record_restored_segments(segments=page)).is_recorded:
+            return
+        advance(len(page))
+
+
+def _with_custom_metadata(stored: StoredSegment) -> RemoteLogSegmentMetadata:
+    metadata = RemoteLogSegmentMetadata()
+    metadata.CopyFrom(stored.metadata)
+    if stored.HasField("custom_metadata"):
+        metadata.custom_metadata = stored.custom_metadata
+    return metadata
 
 
 async def _create(

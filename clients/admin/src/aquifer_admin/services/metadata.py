@@ -254,6 +254,9 @@ class Metadata(Peer):
         self.reserve_restored_topic = Unary(
             self, trash.ReserveRestoredTopic, trash_pb2.ReserveRestoredTopicRequest
         )
+        self.record_restored_segments = Unary(
+            self, trash.RecordRestoredSegments, trash_pb2.RecordRestoredSegmentsRequest
+        )
 
         wal_metadata = WalMetadataServiceStub(self.channel)
         self.describe_wal = Unary(

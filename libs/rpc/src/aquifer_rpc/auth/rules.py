@@ -141,6 +141,7 @@ _SERVICES: Final = {
         "GetTopicFates": Rule(_BROKER),
         "ReleaseDeletedTopics": Rule(_OPERATOR, audited=True),
         "ReserveRestoredTopic": Rule(_OPERATOR, audited=True),
+        "RecordRestoredSegments": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.KafkaClusterService": {
         "ReportKafkaBroker": Rule(_BROKER),

@@ -12,6 +12,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.remote_log.replacement import REPLACED
 from aquifer_core.remote_log.retention_values import RetentionReason
+from aquifer_core.segment import RemoteLogSegmentMetadata
 
 DEFAULT_GRACE_MS: Final = 24 * 3_600_000
 _LONGEST_COMPACTION_LAG_MS: Final = 7 * DEFAULT_GRACE_MS
@@ -177,4 +178,8 @@ class TrashStore(Protocol):
 
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
         """Allots the id of a topic for restored segments."""
+        ...
+
+    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
+        """Appends finished segments to a partition of such a topic, if they simply continue it."""
         ...

@@ -2,13 +2,17 @@
 
 from collections.abc import AsyncIterator
 from dataclasses import asdict
+from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
+from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.domain.trash import TrashStore
+
+_MAX_SEGMENTS: Final = 500
 
 
 class TrashServicer(TrashServiceServicer):
@@ -64,3 +68,16 @@ class TrashServicer(TrashServiceServicer):
         source = convert.uuid_from_pb(given, "source_topic_id") if given else None
         reserved = await self._store.reserve(request.name, source, request.partitions)
         return pb.ReserveRestoredTopicResponse(**reserved._asdict())
+
+    async def RecordRestoredSegments(
+        self, request: pb.RecordRestoredSegmentsRequest, context: object
+    ) -> pb.RecordRestoredSegmentsResponse:
+        if len(request.segments) > _MAX_SEGMENTS:
+            raise InvalidRequestError(
+                f"a request records at most {_MAX_SEGMENTS} segments; send them in parts"
+            )
+        segments = [convert.segment_metadata_from_pb(each) for each in request.segments]
+        for each in segments:
+            check_topic_name(each.topic_id_partition.topic)
+        is_recorded = await self._store.record_restored(segments)
+        return pb.RecordRestoredSegmentsResponse(is_recorded=is_recorded)

@@ -392,3 +392,49 @@ class ReserveRestoredTopicResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReserveRestoredTopicResponse: _TypeAlias = ReserveRestoredTopicResponse  # noqa: Y015
+
+@_typing.final
+class RecordRestoredSegmentsRequest(_message.Message):
+    """Restored segments."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def segments(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadata]:
+        """In the order of their offsets, with their custom metadata. Their state is ignored."""
+
+    def __init__(
+        self,
+        *,
+        segments: _abc.Iterable[_segment_pb2.RemoteLogSegmentMetadata] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordRestoredSegmentsRequest: _TypeAlias = RecordRestoredSegmentsRequest  # noqa: Y015
+
+@_typing.final
+class RecordRestoredSegmentsResponse(_message.Message):
+    """The outcome."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_RECORDED_FIELD_NUMBER: _builtins.int
+    is_recorded: _builtins.bool
+    """False if they do not meet the conditions, as in a repeated call."""
+    def __init__(
+        self,
+        *,
+        is_recorded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_recorded", b"is_recorded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordRestoredSegmentsResponse: _TypeAlias = RecordRestoredSegmentsResponse  # noqa: Y015

@@ -68,6 +68,11 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.FromString,
                 _registered_method=True)
+        self.RecordRestoredSegments = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/RecordRestoredSegments',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.FromString,
+                _registered_method=True)
 
 
 class TrashServiceServicer:
@@ -138,6 +143,17 @@ class TrashServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RecordRestoredSegments(self, request, context):
+        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+        and follow its finished segments and each other without an overlap. The caller adds any others one by one.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TrashServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -170,6 +186,11 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     servicer.ReserveRestoredTopic,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.SerializeToString,
+            ),
+            'RecordRestoredSegments': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordRestoredSegments,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -338,6 +359,33 @@ class TrashService:
             '/aquifer.metadata.v1.TrashService/ReserveRestoredTopic',
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordRestoredSegments(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/RecordRestoredSegments',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.FromString,
             options,
             channel_credentials,
             insecure,

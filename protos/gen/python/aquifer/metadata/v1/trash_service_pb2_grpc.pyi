@@ -74,6 +74,13 @@ class TrashServiceStub:
     * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
     """
+    RecordRestoredSegments: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.RecordRestoredSegmentsRequest, _trash_service_pb2.RecordRestoredSegmentsResponse]
+    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+    and follow its finished segments and each other without an overlap. The caller adds any others one by one.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+    """
 
 @_typing.type_check_only
 class TrashServiceAsyncStub(TrashServiceStub):
@@ -120,6 +127,13 @@ class TrashServiceAsyncStub(TrashServiceStub):
     * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
     * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
+    """
+    RecordRestoredSegments: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.RecordRestoredSegmentsRequest, _trash_service_pb2.RecordRestoredSegmentsResponse]  # type: ignore[assignment]
+    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+    and follow its finished segments and each other without an overlap. The caller adds any others one by one.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
     """
 
 class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -200,6 +214,19 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
         * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
         * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordRestoredSegments(
+        self,
+        request: _trash_service_pb2.RecordRestoredSegmentsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.RecordRestoredSegmentsResponse, _abc.Awaitable[_trash_service_pb2.RecordRestoredSegmentsResponse]]:
+        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+        and follow its finished segments and each other without an overlap. The caller adds any others one by one.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
         """
 
 def add_TrashServiceServicer_to_server(servicer: TrashServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -8,6 +8,7 @@ import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.ports import Clock
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import Row, delete, exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -15,7 +16,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS, make_due
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
-from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.change_signal import (
+    CLUSTER,
+    ChangeSignal,
+    partition_signal,
+)
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
@@ -27,6 +32,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
 )
 from aquifer_metadata.adapters.postgres.trash.reservations import reserve
+from aquifer_metadata.adapters.postgres.trash.restored_segments import append_finished
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
 from aquifer_metadata.domain.trash import (
@@ -182,6 +188,17 @@ class SqlTrashStore:
         reserved = await self._database.write_contended(work)
         self._signal.changed(CLUSTER)
         return reserved
+
+    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
+        now_ms, trace_id = self._clock.now_ms(), self._trace_id()
+        is_recorded = bool(segments) and await self._database.write(
+            lambda connection: append_finished(
+                connection, segments, now_ms=now_ms, trace_id=trace_id
+            )
+        )
+        if is_recorded:
+            self._signal.changed(partition_signal(segments[0].topic_id_partition))
+        return is_recorded
 
     async def _state(self, connection: AsyncConnection) -> TrashState:
         query = select(cluster.c.cluster_id, cluster.c.trash_by_default)
