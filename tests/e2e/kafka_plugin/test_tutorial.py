@@ -121,6 +121,9 @@ async def test_a_running_cluster_gets_to_a_cold_read(
     def objects(topic):
         return list(s3_server.client().list_objects(bucket, prefix=topic, recursive=True))
 
+    def manifests(topic):
+        return [each for each in objects(topic) if each.object_name.endswith(".manifest")]
+
     with (
         unused,
         Shell(tmp_path / "services", installed | no_manager) as services,
@@ -156,7 +159,10 @@ async def test_a_running_cluster_gets_to_a_cold_read(
 
             assert objects("tiering-demo")
             await tutorial.follow("Clean up", broker)
-            await eventually(lambda: not objects("tiering-demo"), _DEADLINE_S, interval_s=0.3)
+            await eventually(lambda: not manifests("tiering-demo"), _DEADLINE_S, interval_s=0.3)
+            assert objects("tiering-demo")
+            await tutorial.follow("Empty the trash", services)
+            assert not objects("tiering-demo")
             assert objects("orders")
     assert not tutorial.unread
 
