@@ -509,9 +509,12 @@ async def test_a_conversion_waits_for_records_that_only_the_store_had(cluster, c
     lost = table.objects()[0]
     aside = lost.rename(cluster.root / "aside")
     await alter(cluster, "t", COORDINATED)
-    await table.until_waits("lost")
-    [step] = (await command.json("why", "t"))["conversion"]["pending"]
-    assert "neither the bucket nor the leader has offset 0" in step["text"]
+
+    async def names_the_loss():
+        pending = (await command.json("why", "t"))["conversion"]["pending"]
+        return any("neither the bucket nor the leader has offset 0" in x["text"] for x in pending)
+
+    await eventually(names_the_loss, interval_s=0.2)
 
     aside.rename(lost)
     await until_coordinated(cluster)
