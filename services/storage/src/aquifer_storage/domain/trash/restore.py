@@ -4,6 +4,7 @@ The topic gets a manifest that names the deleted segment as its origin. A mark a
 the purge and the sweep away from the data, which goes when the new segment does.
 """
 
+import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Collection
 from contextlib import aclosing
@@ -29,6 +30,8 @@ from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 _AT_ONCE: Final = 24
 """Leaves some of the store's 32 connections to readers."""
 _PAGE: Final = 500
+_AHEAD: Final = 200
+"""Segments that go on while an earlier one is slow, or while a page's entries are removed."""
 _CLOCK_MARGIN_MS: Final = 600_000
 
 
@@ -56,6 +59,7 @@ class TrashRestore:
         self._entries = TrashEntries(objects, keys)
         self._manifests = ManifestStore(objects, keys, cache_bytes=1)
         self._deleter = deleter
+        self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def restore(self, wanted: Restoration) -> AsyncGenerator[list[StoredSegment | str], None]:
         """Yields pages with the target's segments, and a sentence for each one that cannot be restored."""
@@ -91,7 +95,7 @@ class TrashRestore:
             async for each in self._entries.of_topic(wanted.topic, wanted.topic_id)
             if not wanted.reasons or each.reason in wanted.reasons
         )
-        attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AT_ONCE)
+        attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AHEAD)
         async with aclosing(attempts):
             async for each in attempts:
                 yield each
@@ -99,7 +103,8 @@ class TrashRestore:
     async def _attempt(
         self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
     ) -> tuple[TrashEntry, StoredSegment | str]:
-        result = await self._link(wanted, sizes, entry)
+        async with self._slots:
+            result = await self._link(wanted, sizes, entry)
         if isinstance(result, str):
             number = self._entries.segment_id_of(entry).topic_id_partition.partition
             result = (
