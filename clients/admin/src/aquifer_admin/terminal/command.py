@@ -223,7 +223,7 @@ async def _explained(
 
 
 async def _trash_hint(session: Session, error: AquiferError) -> str | None:
-    """Whoever asks about a missing topic learns that it was deleted, and how to get it back."""
+    """Adds to the error about a missing topic that it was deleted, and how to restore it."""
     if error.reason is ErrorReason.TOPIC_NOT_FOUND and (name := error.metadata.get("topic")):
         with suppress(AquiferError):
             return await hint_for(session.metadata, name)

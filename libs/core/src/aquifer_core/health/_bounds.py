@@ -1,6 +1,6 @@
 """Decides whether a log's bounds have moved only for a reason.
 
-Whoever is about to delete records on purpose first declares the new log start. The audit needs no knowledge of the other code that
+Code that deletes records on purpose first declares the new log start. The audit needs no knowledge of the other code that
 moves a start or an end: any start above the declared one, and any end below one that it has seen, is a loss.
 """
 
