@@ -43,7 +43,7 @@ def needed_by(arguments: Sequence[str]) -> tuple[str, ...]:
     """The commands to load for a command line."""
     if "_AQUIFER_COMPLETE" in os.environ:  # a shell passes its words in other variables
         return tuple(COMMANDS)
-    name = next((each for each in arguments if not each.startswith("-")), "")
+    name = next((argument for argument in arguments if not argument.startswith("-")), "")
     return (name,) if name in COMMANDS else ()
 
 

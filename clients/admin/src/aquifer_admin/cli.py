@@ -49,9 +49,9 @@ def _discard_output() -> None:
 
 def _check_text(arguments: list[str]) -> None:
     """Rejects undecodable arguments, which no request could carry."""
-    for each in arguments:
-        if not each.isascii() and each != each.encode(errors="ignore").decode():
-            raise typer.BadParameter(f"{each!a} is not valid UTF-8")
+    for argument in arguments:
+        if not argument.isascii() and argument != argument.encode(errors="ignore").decode():
+            raise typer.BadParameter(f"{argument!a} is not valid UTF-8")
 
 
 def _refuse(error: typer.TyperException) -> int:

@@ -21,21 +21,23 @@ async def read_acls(cluster: KafkaCluster) -> list[Acl]:
     """All ACLs, in order."""
     response = await cluster.ask_any("describe_acls", **_filter(_EVERY_ACL))
     check(response, "list ACLs", "describe")
-    return sorted(_acl(each, entry) for each in response.resources for entry in each.acls)
+    return sorted(
+        _acl(resource, entry) for resource in response.resources for entry in resource.acls
+    )
 
 
 async def create_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
     """Idempotent. After a failure, some may exist."""
     for start in range(0, len(acls), _AT_ONCE):
-        creations = [each._asdict() for each in acls[start : start + _AT_ONCE]]
-        for each in creations:
-            each["resource_pattern_type"] = each.pop("pattern_type")
+        creations = [acl._asdict() for acl in acls[start : start + _AT_ONCE]]
+        for creation in creations:
+            creation["resource_pattern_type"] = creation.pop("pattern_type")
         stored = start
         try:
             results = (await cluster.ask_any("create_acls", creations=creations)).results
-            stored += sum(not each.error_code for each in results)
-            for each in results:
-                check(each, "create ACLs", "alter")
+            stored += sum(not result.error_code for result in results)
+            for result in results:
+                check(result, "create ACLs", "alter")
         except AquiferError as error:
             raise _partly(error, stored, "created") from None
 
@@ -47,10 +49,10 @@ async def delete_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
         removed = start
         try:
             results = (await cluster.ask_any("delete_acls", filters=filters)).filter_results
-            matches = [match for each in results for match in each.matching_acls]
-            removed += sum(not each.error_code for each in matches)
-            for each in (*results, *matches):
-                check(each, "delete ACLs", "alter")
+            matches = [match for result in results for match in result.matching_acls]
+            removed += sum(not match.error_code for match in matches)
+            for outcome in (*results, *matches):
+                check(outcome, "delete ACLs", "alter")
         except AquiferError as error:
             raise _partly(error, removed, "deleted") from None
 
@@ -62,8 +64,8 @@ def _partly(error: AquiferError, done: int, verb: str) -> AquiferError:
 
 def _acl(resource: Any, entry: Any) -> Acl:
     return Acl(
-        *(getattr(resource, each) for each in Acl._fields[:3]),
-        *(getattr(entry, each) for each in Acl._fields[3:]),
+        *(getattr(resource, name) for name in Acl._fields[:3]),
+        *(getattr(entry, name) for name in Acl._fields[3:]),
     )
 
 

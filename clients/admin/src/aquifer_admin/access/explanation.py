@@ -88,7 +88,7 @@ class Explanation:
 async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     """The settings on which all brokers that answer agree."""
     answers = (await ask_broker_configs(cluster, cluster.brokers)).values()
-    configs = [each for each in answers if not isinstance(each, AquiferError)]
+    configs = [answer for answer in answers if not isinstance(answer, AquiferError)]
     if not configs:
         return Authorizer(
             why_unknown="no broker showed its settings, for which this login needs describe-configs on the cluster"
@@ -98,7 +98,7 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     differing = {
         name: None
         for name in ("super_users", "allows_everyone")
-        if any(getattr(each, name) != getattr(first, name) for each in each_broker)
+        if any(getattr(response, name) != getattr(first, name) for response in each_broker)
     }
     return replace(first, **differing, why_unknown="brokers differ in it") if differing else first
 
@@ -111,14 +111,14 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
     by_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
     found = _verdict(_decide(index, question, by_name=by_name), authorizer, by_name=by_name)
     if by_name and found.allowed:
-        named = [each for each in found.deciding if each.resource_name == question.resource[1]]
+        named = [acl for acl in found.deciding if acl.resource_name == question.resource[1]]
         found = replace(found, deciding=named)
     unknown = [_ALLOW_EVERYONE] if found.allowed is None else []
     unknown += [_SUPER_USERS] if not found.allowed and authorizer.super_users is None else []
     notices = [
         *(
-            f"{each} could change this. It is unknown, because {authorizer.why_unknown}."
-            for each in unknown
+            f"{broker} could change this. It is unknown, because {authorizer.why_unknown}."
+            for broker in unknown
         ),
         *_reservations(question, found, authorizer),
         *_other_ways(question, found, index),
@@ -148,7 +148,7 @@ def _decide(index: AclIndex, question: Question, *, by_name: bool = False) -> De
 
 
 def _verdict(decision: Decision, authorizer: Authorizer, *, by_name: bool) -> Explanation:
-    allows = sorted(each for each in decision.matching if each.permission_type == Permission.ALLOW)
+    allows = sorted(acl for acl in decision.matching if acl.permission_type == Permission.ALLOW)
     denies = sorted(set(decision.matching).difference(allows))
     found = Explanation(
         allowed=decision.allowed,
@@ -181,7 +181,7 @@ def _reservations(question: Question, found: Explanation, authorizer: Authorizer
     if found.allowed and authorizer.on_broker_nodes is None and _is_protected(question):
         yield "On broker nodes, only an ACL with this topic's full name allows changing it."
     if not authorizer.on_broker_nodes:
-        for host in sorted({each.host for each in found.deciding}):
+        for host in sorted({acl.host for acl in found.deciding}):
             if host != java_host(host):
                 yield f"Apache Kafka ignores an ACL for the host {host}; it must be written {java_host(host)}."
 

@@ -29,14 +29,14 @@ async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
             entity=dict(
                 sorted(((p.entity_type, p.entity_name) for p in entry.entity), reverse=True)
             ),
-            key=each.key,
-            value=each.value,
+            key=value.key,
+            value=value.value,
         )
         for entry in response.entries or ()
-        for each in entry.values
+        for value in entry.values
     ]
     return sorted(
-        found, key=lambda each: ([(k, name or "") for k, name in each.entity.items()], each.key)
+        found, key=lambda quota: ([(k, name or "") for k, name in quota.entity.items()], quota.key)
     )
 
 

@@ -101,10 +101,10 @@ class Selection:
             is_same_pattern = acl.pattern_type == self._pattern(acl.resource_type)
             return is_same_pattern and acl.resource_name in names
         return any(
-            each.startswith(acl.resource_name)
+            name.startswith(acl.resource_name)
             if is_prefix
-            else acl.resource_name in (each, WILDCARD)
-            for each in names
+            else acl.resource_name in (name, WILDCARD)
+            for name in names
         )
 
     def _pattern(self, kind: int) -> PatternType:
@@ -133,7 +133,7 @@ class Selection:
                 " transactional ids, and --consumer topics and groups"
             )
         for role, resource in itertools.product(roles, self.resources):
-            yield from ((resource, each) for each in role.get(resource[0], ()))
+            yield from ((resource, operation) for operation in role.get(resource[0], ()))
         if self.idempotent:
             yield CLUSTER, Operation.IDEMPOTENT_WRITE
 
@@ -178,7 +178,7 @@ def check_operation(kind: ResourceType, operation: Operation) -> None:
     if operation not in known:
         raise UsageError(
             f"{word(Operation, operation)} does not apply to --{word(ResourceType, kind)}; use"
-            f" {', '.join(word(Operation, each) for each in sorted(known))}"
+            f" {', '.join(word(Operation, name) for name in sorted(known))}"
         )
 
 
@@ -190,10 +190,10 @@ def principal_of(text: str) -> str:
 def operation_of(text: str) -> Operation:
     """From `describe-configs`, `DESCRIBE_CONFIGS` or `DescribeConfigs`; raises `UsageError`."""
     wanted = text.upper().replace("-", "").replace("_", "")
-    for each in Operation:
-        if each.name.replace("_", "") == wanted:
-            return each
-    known = ", ".join(word(Operation, each) for each in Operation)
+    for operation in Operation:
+        if operation.name.replace("_", "") == wanted:
+            return operation
+    known = ", ".join(word(Operation, operation) for operation in Operation)
     raise UsageError(f"unknown operation {shortened(text)!r}; use {known}")
 
 
@@ -213,4 +213,4 @@ def java_host(host: str) -> str:
         return host
     if address.ipv4_mapped or address.scope_id:
         return str(address.ipv4_mapped or host)
-    return ":".join(f"{int(each, 16):x}" for each in address.exploded.split(":"))
+    return ":".join(f"{int(part, 16):x}" for part in address.exploded.split(":"))

@@ -36,16 +36,16 @@ async def read_credentials(cluster: KafkaCluster) -> list[Credential]:
     """All stored ones, by user and mechanism."""
     # Null also means all users, but Apache Kafka then sends no response to a client that it denies.
     response = await cluster.ask_any("describe_user_scram_credentials", users=[])
-    for each in (response, *response.results):
-        check(each, "list users", "describe")
+    for outcome in (response, *response.results):
+        check(outcome, "list users", "describe")
     found = [
         Credential(
-            user=each.user, mechanism=_MECHANISMS[info.mechanism], iterations=info.iterations
+            user=result.user, mechanism=_MECHANISMS[info.mechanism], iterations=info.iterations
         )
-        for each in response.results
-        for info in each.credential_infos
+        for result in response.results
+        for info in result.credential_infos
     ]
-    return sorted(found, key=lambda each: (each.user, each.mechanism))
+    return sorted(found, key=lambda credential: (credential.user, credential.mechanism))
 
 
 def plan_credentials(
@@ -61,7 +61,11 @@ def plan_credentials(
     Raises:
         InvalidRequestError: one exists, and `replace` is not set.
     """
-    own = {each.mechanism: each.iterations for each in stored if each.user == user}
+    own = {
+        credential.mechanism: credential.iterations
+        for credential in stored
+        if credential.user == user
+    }
     wanted = sorted(set(mechanisms or own or [DEFAULT_MECHANISM]))
     if not replace and (taken := own.keys() & wanted):
         raise InvalidRequestError(
@@ -69,9 +73,11 @@ def plan_credentials(
         )
     return [
         Credential(
-            user=user, mechanism=each, iterations=iterations or own.get(each, MIN_SCRAM_ITERATIONS)
+            user=user,
+            mechanism=mechanism,
+            iterations=iterations or own.get(mechanism, MIN_SCRAM_ITERATIONS),
         )
-        for each in wanted
+        for mechanism in wanted
     ]
 
 
@@ -84,11 +90,11 @@ def select_credentials(
         InvalidRequestError: a user has none.
     """
     found = [
-        each
-        for each in stored
-        if each.user in users and (not mechanisms or each.mechanism in mechanisms)
+        credential
+        for credential in stored
+        if credential.user in users and (not mechanisms or credential.mechanism in mechanisms)
     ]
-    if missing := set(users).difference(each.user for each in found):
+    if missing := set(users).difference(credential.user for credential in found):
         raise InvalidRequestError(
             f"user {shortened(min(missing))!r} has no stored {' or '.join(mechanisms) or 'SCRAM'} credential;"
             " see `aquifer users list`, which omits the users in the brokers' own files"
@@ -101,13 +107,14 @@ async def set_password(
 ) -> None:
     """Sends only salted hashes."""
     upsertions = []
-    for each in credentials:
+    for credential in credentials:
         salt = secrets.token_bytes(_SALT_BYTES)
         salted = hashlib.pbkdf2_hmac(
-            SCRAM_HASHES[each.mechanism], password.encode(), salt, each.iterations
+            SCRAM_HASHES[credential.mechanism], password.encode(), salt, credential.iterations
         )
         upsertions.append(
-            _key(each) | {"iterations": each.iterations, "salt": salt, "salted_password": salted}
+            _key(credential)
+            | {"iterations": credential.iterations, "salt": salt, "salted_password": salted}
         )
     await _alter(cluster, "upsertions", upsertions)
 
@@ -122,9 +129,9 @@ async def _alter(cluster: KafkaCluster, field: str, changes: Sequence[dict[str, 
     for done, change in enumerate(changes):
         fields = {"deletions": [], "upsertions": [], field: [change]}
         try:
-            for each in (await cluster.ask_any("alter_user_scram_credentials", **fields)).results:
-                if each.error_code != KafkaError.RESOURCE_NOT_FOUND:
-                    check(each, f"change user {shortened(each.user)!r}", "alter")
+            for result in (await cluster.ask_any("alter_user_scram_credentials", **fields)).results:
+                if result.error_code != KafkaError.RESOURCE_NOT_FOUND:
+                    check(result, f"change user {shortened(result.user)!r}", "alter")
         except AquiferError as error:
             text = f"{counted(done, 'credential')} had been changed; see `aquifer users list`"
             raise (extended(error, text) if done else error) from None

@@ -31,8 +31,8 @@ _TOPICS_AT_ONCE: Final = 200
 _TIERING_KEYS: Final = (
     *(REMOTE_STORAGE_ENABLE, "remote.log.copy.disable", "cleanup.policy"),
     *(
-        f"{each}.{unit}"
-        for each in ("retention", "local.retention", "segment", "remote.copy.lag")
+        f"{prefix}.{unit}"
+        for prefix in ("retention", "local.retention", "segment", "remote.copy.lag")
         for unit in ("ms", "bytes")
     ),
 )
@@ -45,7 +45,7 @@ async def connect_to_apache(
     """The cluster at `--bootstrap`; None if there is no such option, or it names the broker nodes."""
     given = session.options.kafka
     settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
-    ours = {(each.host, each.port) for node in nodes.brokers for each in node.endpoints}
+    ours = {(endpoint.host, endpoint.port) for node in nodes.brokers for endpoint in node.endpoints}
     if not settings.bootstrap or ours.intersection(settings.bootstrap):
         yield None
         return
@@ -61,20 +61,20 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
     for each in response.topics:
         if each.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
             raise refusal(f"topic {each.name!r}", each.error_code)
-    topics = [_topic(each) for each in response.topics if each.topic_id and each.partitions]
+    topics = [_topic(topic) for topic in response.topics if topic.topic_id and topic.partitions]
     brokers = [
         pb.Broker(
-            broker_id=each.node_id,
+            broker_id=broker.node_id,
             alive=True,
-            rack=each.rack,
-            endpoints=[pb.Endpoint(host=each.host, port=each.port)],
+            rack=broker.rack,
+            endpoints=[pb.Endpoint(host=broker.host, port=broker.port)],
         )
-        for each in response.brokers
+        for broker in response.brokers
     ]
     asked = Asked(snapshot=pb.ClusterSnapshot(cluster_id=cluster.cluster_id or "", brokers=brokers))
     chunks = (topics[at : at + _TOPICS_AT_ONCE] for at in range(0, len(topics), _TOPICS_AT_ONCE))
     keys = _TIERING_KEYS if logs and topic is None else None
-    await in_parallel(_ask_settings(cluster, each, keys, asked) for each in chunks)
+    await in_parallel(_ask_settings(cluster, chunk, keys, asked) for chunk in chunks)
     asked.snapshot.topics.extend(topics)
     if logs:
         asked.sizes, _ = await asyncio.gather(
@@ -103,9 +103,9 @@ async def ask_broker_configs(
         if result.error_code:
             return refusal(f"the configs of broker {broker_id}", result.error_code)
         return {
-            each.name: each.value or ""
-            for each in result.configs
-            if each.value or each.is_sensitive
+            config.name: config.value or ""
+            for config in result.configs
+            if config.value or config.is_sensitive
         }
 
     live = sorted(cluster.brokers.keys() & set(broker_ids))
@@ -126,22 +126,24 @@ async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
         for address in cluster.brokers.values()
     )
     return bool(responses) and all(
-        each.cluster_id == cluster.cluster_id
-        and [topic.error_code for topic in each.topics] == [KafkaError.UNKNOWN_TOPIC_ID]
-        for each in responses
+        response.cluster_id == cluster.cluster_id
+        and [topic.error_code for topic in response.topics] == [KafkaError.UNKNOWN_TOPIC_ID]
+        for response in responses
     )
 
 
 def _topic(described: Any) -> pb.Topic:
     partitions = [
         pb.Partition(
-            partition=each.partition_index,
-            leader=each.leader_id,
-            leader_epoch=each.leader_epoch,
-            replicas=each.replica_nodes,
-            isr=each.isr_nodes,
+            partition=partition.partition_index,
+            leader=partition.leader_id,
+            leader_epoch=partition.leader_epoch,
+            replicas=partition.replica_nodes,
+            isr=partition.isr_nodes,
         )
-        for each in sorted(described.partitions, key=lambda each: each.partition_index)
+        for partition in sorted(
+            described.partitions, key=lambda partition: partition.partition_index
+        )
     ]
     topic_id = str(KafkaUuid(described.topic_id.bytes))
     return pb.Topic(topic_id=topic_id, name=described.name, partitions=partitions)
@@ -150,31 +152,34 @@ def _topic(described: Any) -> pb.Topic:
 async def _ask_settings(
     cluster: KafkaCluster, topics: Sequence[pb.Topic], keys: Sequence[str] | None, asked: Asked
 ) -> None:
-    by_name = {each.name: each for each in topics}
+    by_name = {topic.name: topic for topic in topics}
     resources = [
         {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": keys}
         for name in by_name
     ]
     for result in (await cluster.ask_any("describe_configs", resources=resources)).results:
         if not result.error_code:
-            configs = [each for each in result.configs if each.value is not None]
-            asked.settings[result.resource_name] = {each.name: each.value for each in configs}
+            configs = [config for config in result.configs if config.value is not None]
+            asked.settings[result.resource_name] = {config.name: config.value for config in configs}
             by_name[result.resource_name].configs.update(
                 {
-                    each.name: each.value
-                    for each in configs
-                    if each.config_source == _SET_ON_TOPIC
-                    or (each.name, each.value) == (REMOTE_STORAGE_ENABLE, "true")
+                    config.name: config.value
+                    for config in configs
+                    if config.config_source == _SET_ON_TOPIC
+                    or (config.name, config.value) == (REMOTE_STORAGE_ENABLE, "true")
                 }
             )
 
 
 async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
     led = {
-        (topic.name, each.partition): (each, is_true(topic.configs, REMOTE_STORAGE_ENABLE))
+        (topic.name, partition.partition): (
+            partition,
+            is_true(topic.configs, REMOTE_STORAGE_ENABLE),
+        )
         for topic in asked.snapshot.topics
-        for each in topic.partitions
-        if each.leader >= 0
+        for partition in topic.partitions
+        if partition.leader >= 0
     }
     tiered = [key for key, (_, is_tiered) in led.items() if is_tiered]
     answers = await asyncio.gather(
@@ -185,7 +190,7 @@ async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
         cluster.offsets(led, LATEST),
     )
     for key, (partition, _) in led.items():
-        start, local, highest, stable, end = (each.get(key) for each in answers)
+        start, local, highest, stable, end = (offsets.get(key) for offsets in answers)
         if isinstance(start, int) and isinstance(end, int) and not isinstance(local, AquiferError):
             log = ReportedLog(
                 leader_epoch=partition.leader_epoch,
@@ -201,7 +206,10 @@ async def _ask_sizes(
     cluster: KafkaCluster, topics: Sequence[pb.Topic] | None
 ) -> dict[PartitionKey, dict[int, int]]:
     wanted = [
-        {"topic": topic.name, "partitions": tuple(each.partition for each in topic.partitions)}
+        {
+            "topic": topic.name,
+            "partitions": tuple(partition.partition for partition in topic.partitions),
+        }
         for topic in topics or ()
     ]
     sizes: defaultdict[PartitionKey, dict[int, int]] = defaultdict(dict)
@@ -214,9 +222,11 @@ async def _ask_sizes(
                 topics=None if topics is None else wanted,
             )
             for topic in (topic for result in response.results for topic in result.topics):
-                for each in topic.partitions:
-                    if not each.is_future_key:
-                        sizes[topic.name, each.partition_index][broker_id] = each.partition_size
+                for partition in topic.partitions:
+                    if not partition.is_future_key:
+                        sizes[topic.name, partition.partition_index][broker_id] = (
+                            partition.partition_size
+                        )
 
     await in_parallel(map(ask, list(cluster.brokers)))
     return dict(sizes)

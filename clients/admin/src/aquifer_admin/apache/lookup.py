@@ -20,16 +20,16 @@ async def find_apache_topic(
         InvalidRequestError: several topics have the name.
         AquiferError: only the cluster at `--bootstrap` could have the topic, and it cannot be asked.
     """
-    ours = next((each.topic_id for each in nodes.topics if each.name == name), None)
+    ours = next((topic.topic_id for topic in nodes.topics if topic.name == name), None)
     if ours is not None and topic_id in (None, ours):
         return None, Apache()
     view = await read_apache(session, nodes, name)
-    found = [each for each in view.topics if topic_id in (None, each.topic_id)]
-    found = [each for each in found if not each.is_gone] or found
+    found = [topic for topic in view.topics if topic_id in (None, topic.topic_id)]
+    found = [topic for topic in found if not topic.is_gone] or found
     if asked := view.asked:
-        found = [each for each in found if each.cluster_id == asked.cluster_id] or found
+        found = [topic for topic in found if topic.cluster_id == asked.cluster_id] or found
     if found[1:]:
-        named = (f"{each.topic_id} in cluster {each.cluster_id or 'unknown'}" for each in found)
+        named = (f"{topic.topic_id} in cluster {topic.cluster_id or 'unknown'}" for topic in found)
         raise InvalidRequestError(
             f"several topics are called {name!r}: {', '.join(named)}; choose one with --topic-id or --bootstrap"
         )
@@ -52,5 +52,5 @@ def logs_of(topic: ApacheTopic, partition: int | None) -> list[ApacheLog]:
     Raises:
         RemoteResourceNotFoundError: the topic has no such partition.
     """
-    wanted = {each.partition for each in partitions_of(topic.known, partition)}
-    return [each for each in topic.logs if each.where.partition in wanted]
+    wanted = {info.partition for info in partitions_of(topic.known, partition)}
+    return [log for log in topic.logs if log.where.partition in wanted]

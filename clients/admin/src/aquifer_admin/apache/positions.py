@@ -12,13 +12,13 @@ async def apache_positions(session: Session, topic: str) -> list[GroupOffset]:
         groups, _ = await read_all_groups(cluster) if cluster else ([], [])
     return [
         GroupOffset(
-            group=each.group_id,
+            group=group.group_id,
             topic=name,
             partition=number,
             offset=offset,
-            is_share=each.kind == "share",
+            is_share=group.kind == "share",
         )
-        for each in groups
-        for (name, number), offset in sorted(each.offsets.items())
+        for group in groups
+        for (name, number), offset in sorted(group.offsets.items())
         if name == topic
     ]

@@ -35,8 +35,8 @@ async def read_apache(
     """
     stored = await read_kafka_topics(session.metadata, topic or "")
     reports = defaultdict(list)
-    for each in await read_reports(session.metadata):
-        reports[each.report.cluster_id].append(each)
+    for broker in await read_reports(session.metadata):
+        reports[broker.report.cluster_id].append(broker)
     asked, problem = None, None
     try:
         asked = await _ask(session, nodes, topic, reports, logs=logs)
@@ -44,16 +44,22 @@ async def read_apache(
         problem = error
     answers = {asked.snapshot.cluster_id: asked} if asked else {}
     clusters = {
-        each: _cluster(each, reports.get(each, ()), answers.get(each), topic)
-        for each in {*reports, *answers}
+        cluster_id: _cluster(
+            cluster_id, reports.get(cluster_id, ()), answers.get(cluster_id), topic
+        )
+        for cluster_id in {*reports, *answers}
     }
-    tiered = {each.topic_id for one in clusters.values() for each in one.topics if each.is_tiered}
-    if rest := [each for each in stored if each.topic_id not in tiered]:
+    tiered = {
+        topic.topic_id for one in clusters.values() for topic in one.topics if topic.is_tiered
+    }
+    if rest := [topic for topic in stored if topic.topic_id not in tiered]:
         numbers = defaultdict(list)
         for listed in await read_remote_partitions(session.metadata, topic or ""):
             numbers[listed.partition.topic_id].append(listed.partition.partition)
         _add_stored(clusters, rest, numbers)
-    return Apache(clusters=[clusters[each] for each in sorted(clusters)], problem=problem)
+    return Apache(
+        clusters=[clusters[cluster_id] for cluster_id in sorted(clusters)], problem=problem
+    )
 
 
 async def _ask(
@@ -74,7 +80,7 @@ async def _ask(
             return None
         asked = await asking.ask_cluster(cluster, topic, logs=logs)
         reporting = filter(is_reporting, reports.get(asked.snapshot.cluster_id, ()))
-        silent = cluster.brokers.keys() - {each.report.broker_id for each in reporting}
+        silent = cluster.brokers.keys() - {broker.report.broker_id for broker in reporting}
         for broker_id, configs in (await asking.ask_broker_configs(cluster, silent)).items():
             if not isinstance(configs, AquiferError):
                 asked.broker_configs[broker_id] = configs
@@ -86,12 +92,12 @@ def _cluster(
 ) -> ApacheCluster:
     leaders = leaders_of(reports)
     # Kafka knows better what a silent broker has.
-    trusted = [each for each in reports if asked is None or is_reporting(each)]
+    trusted = [broker for broker in reports if asked is None or is_reporting(broker)]
     held: defaultdict[str, defaultdict[int, list[Replica]]] = defaultdict(lambda: defaultdict(list))
-    for each in (each for broker in trusted for each in replicas_of(broker)):
-        if name in (None, each.topic.name):
-            held[each.topic.topic_id][each.state.partition].append(each)
-    described = {each.topic_id: each for each in asked.snapshot.topics} if asked else {}
+    for replica in (replica for broker in trusted for replica in replicas_of(broker)):
+        if name in (None, replica.topic.name):
+            held[replica.topic.topic_id][replica.state.partition].append(replica)
+    described = {topic.topic_id: topic for topic in asked.snapshot.topics} if asked else {}
     topics = []
     for topic_id in held.keys() | described.keys():
         answers = asked if topic_id in described else None
@@ -101,32 +107,32 @@ def _cluster(
             known.configs[REMOTE_STORAGE_ENABLE] = "true"
         replicas: Mapping[int, Sequence[Replica]] = held.get(topic_id, {})
         logs = [
-            _log(known, each, replicas.get(each.partition, ()), leaders, answers)
-            for each in known.partitions
+            _log(known, partition, replicas.get(partition.partition, ()), leaders, answers)
+            for partition in known.partitions
         ]
         settings = None if configs is None else retention_of(configs, {})
         topics.append(ApacheTopic(cluster_id=cluster_id, known=known, logs=logs, settings=settings))
     return ApacheCluster(
         cluster_id=cluster_id,
         is_asked=asked is not None,
-        brokers=sorted(_brokers(reports, asked), key=lambda each: each.broker_id),
+        brokers=sorted(_brokers(reports, asked), key=lambda broker: broker.broker_id),
         reports=reports,
-        topics=sorted(topics, key=lambda each: (each.name, each.topic_id)),
+        topics=sorted(topics, key=lambda topic: (topic.name, topic.topic_id)),
         configs=asked.broker_configs if asked else {},
     )
 
 
 def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator[pb.Broker]:
     if asked is None:
-        for each in (*filter(is_reporting, reports), *missed_brokers(reports)):
-            yield pb.Broker(broker_id=each.report.broker_id, alive=is_reporting(each))
+        for broker in (*filter(is_reporting, reports), *missed_brokers(reports)):
+            yield pb.Broker(broker_id=broker.report.broker_id, alive=is_reporting(broker))
         return
     yield from asked.snapshot.brokers
-    partitions = (each for topic in asked.snapshot.topics for each in topic.partitions)
-    holders = {broker_id for each in partitions for broker_id in each.replicas}
+    partitions = (partition for topic in asked.snapshot.topics for partition in topic.partitions)
+    holders = {broker_id for partition in partitions for broker_id in partition.replicas}
     # The metadata service misses a silent broker until it is forgotten.
-    holders |= {each.report.broker_id for each in missed_brokers(reports)}
-    for broker_id in holders - {each.broker_id for each in asked.snapshot.brokers}:
+    holders |= {broker.report.broker_id for broker in missed_brokers(reports)}
+    for broker_id in holders - {broker.broker_id for broker in asked.snapshot.brokers}:
         yield pb.Broker(broker_id=broker_id)
 
 
@@ -139,7 +145,7 @@ def _reported_topic(
         leader = leaders.get((named.topic_id, number))
         topic.partitions.add(
             partition=number,
-            replicas=[each.broker.report.broker_id for each in replicas],
+            replicas=[log.broker.report.broker_id for log in replicas],
             leader=leader.broker.report.broker_id if leader else -1,
             leader_epoch=leader.state.led.leader_epoch if leader else 0,
         )
@@ -163,7 +169,7 @@ def _log(
     if asked and key in asked.offsets:
         newer, end_offset = asked.offsets[key]
         offsets = _with_offsets(offsets, newer)
-    sizes = {each.broker.report.broker_id: each.state.disk_bytes for each in replicas}
+    sizes = {log.broker.report.broker_id: log.state.disk_bytes for log in replicas}
     return ApacheLog(
         where=TopicIdPartition(topic_id=topic.topic_id, topic=topic.name, partition=key[1]),
         leader=partition.leader,
@@ -193,7 +199,7 @@ def _add_stored(
     numbers: Mapping[str, Sequence[int]],
 ) -> None:
     """Adds topics that have segments, and that no cluster says it tiers."""
-    topics = {key: {each.topic_id: each for each in one.topics} for key, one in clusters.items()}
+    topics = {key: {topic.topic_id: topic for topic in one.topics} for key, one in clusters.items()}
     for each in stored:
         owner = each.cluster_id or next((key for key in topics if each.topic_id in topics[key]), "")
         cluster = clusters.setdefault(owner, ApacheCluster(cluster_id=owner))
@@ -205,7 +211,7 @@ def _add_stored(
         )
         own[each.topic_id] = replace(topic, is_left=is_left, is_restored=each.is_restored)
     for key, own in topics.items():
-        ordered = sorted(own.values(), key=lambda each: (each.name, each.topic_id))
+        ordered = sorted(own.values(), key=lambda topic: (topic.name, topic.topic_id))
         clusters[key] = replace(clusters[key], topics=ordered)
 
 
@@ -213,11 +219,13 @@ def _stored_topic(stored: KafkaTopic, numbers: Sequence[int]) -> ApacheTopic:
     known = pb.Topic(
         topic_id=stored.topic_id,
         name=stored.name,
-        partitions=[pb.Partition(partition=each, leader=-1) for each in numbers],
+        partitions=[pb.Partition(partition=number, leader=-1) for number in numbers],
         configs={REMOTE_STORAGE_ENABLE: "true"},
     )
     logs = [
-        ApacheLog(where=TopicIdPartition(topic_id=known.topic_id, topic=known.name, partition=each))
-        for each in numbers
+        ApacheLog(
+            where=TopicIdPartition(topic_id=known.topic_id, topic=known.name, partition=number)
+        )
+        for number in numbers
     ]
     return ApacheTopic(cluster_id=stored.cluster_id, known=known, logs=logs)

@@ -19,7 +19,7 @@ def tiered_logs(view: Apache) -> Iterator[tuple[ApacheTopic, ApacheLog]]:
     """Those of all tiered topics that a broker has."""
     for topic in view.topics:
         if topic.is_tiered and topic.cluster_id and not topic.is_gone:
-            yield from ((topic, each) for each in topic.logs)
+            yield from ((topic, log) for log in topic.logs)
 
 
 def state_of(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
@@ -27,21 +27,21 @@ def state_of(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
     offsets = log.offsets or kafka_pb2.ReportedLog(highest_remote_offset=-1)
     tasks = [
         manager_pb2.TaskState(
-            type=_TASKS[each.task],
-            since_success_ms=each.for_ms,
-            consecutive_failures=each.count,
-            last_error_reason=each.reason,
-            last_error=each.error or each.reason,
+            type=_TASKS[failure.task],
+            since_success_ms=failure.for_ms,
+            consecutive_failures=failure.count,
+            last_error_reason=failure.reason,
+            last_error=failure.error or failure.reason,
         )
-        for each in (log.reported.state.failures if log.reported else ())
-        if each.task in _TASKS
+        for failure in (log.reported.state.failures if log.reported else ())
+        if failure.task in _TASKS
     ]
     state = manager_pb2.PartitionState(
         topic_id_partition=log.where,
         leader_broker_id=log.leader,
         leader_epoch=offsets.leader_epoch,
         leader=log.leader >= 0,
-        tasks=sorted(tasks, key=lambda each: each.type),
+        tasks=sorted(tasks, key=lambda task: task.type),
         paused=topic.is_copy_disabled,
         log_start_offset=offsets.log_start_offset,
         local_log_start_offset=offsets.local_log_start_offset,

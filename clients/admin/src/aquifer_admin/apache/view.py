@@ -103,7 +103,7 @@ class ApacheTopic:
     def is_copy_delayed(self) -> bool:
         """Whether Kafka waits before it copies a rolled segment (KIP-1241)."""
         values = self.settings.values if self.settings else {}
-        return all(str(values.get(f"remote.copy.lag.{each}", 0)) != "0" for each in ("ms", "bytes"))
+        return all(str(values.get(f"remote.copy.lag.{unit}", 0)) != "0" for unit in ("ms", "bytes"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +126,7 @@ class ApacheCluster:
     @property
     def snapshot(self) -> cluster_pb2.ClusterSnapshot:
         """Its brokers and existing topics."""
-        topics = (each.known for each in self.topics if not each.is_gone)
+        topics = (topic.known for topic in self.topics if not topic.is_gone)
         return cluster_pb2.ClusterSnapshot(
             cluster_id=self.cluster_id, brokers=self.brokers, topics=topics
         )
@@ -156,7 +156,7 @@ class Apache:
     @property
     def asked(self) -> ApacheCluster | None:
         """The cluster at `--bootstrap`."""
-        return next((each for each in self.clusters if each.is_asked), None)
+        return next((cluster for cluster in self.clusters if cluster.is_asked), None)
 
     @property
     def failure_notices(self) -> list[str]:
@@ -172,7 +172,9 @@ class Apache:
         """What is missing from the view, and why; one sentence each."""
         texts = self.failure_notices
         if unasked := [
-            each.cluster_id for each in self.clusters if each.reports and not each.is_asked
+            cluster.cluster_id
+            for cluster in self.clusters
+            if cluster.reports and not cluster.is_asked
         ]:
             texts.append(
                 f"Of Apache Kafka cluster {', '.join(unasked)}, only tiered topics are known, without their settings;"

@@ -51,14 +51,14 @@ async def find_topic(
         InvalidRequestError: only Apache Kafka has the name; or `topic_id` is not its id, or is missing although another cluster uses the name too.
     """
     snapshot = snapshot or await peer.snapshot()
-    if all(each.name != name for each in snapshot.topics) and await _reported_ids(peer, name):
+    if all(topic.name != name for topic in snapshot.topics) and await _reported_ids(peer, name):
         raise InvalidRequestError(
             f"topic {name!r} is Apache Kafka's, and this command applies only to broker nodes; use Kafka's own tools"
         )
     topic = topic_in(snapshot, name)
     if topic_id is None:
         remote = await read_remote_partitions(peer, name)
-        others = {each.partition.topic_id for each in remote if each.has_segments}
+        others = {row.partition.topic_id for row in remote if row.has_segments}
         if others := (others | await _reported_ids(peer, name)) - {topic.topic_id}:
             raise InvalidRequestError(
                 f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and {', '.join(sorted(others))}"
@@ -73,8 +73,8 @@ async def find_topic(
 
 
 async def _reported_ids(peer: Metadata, name: str) -> set[str]:
-    topics = (topic for each in await read_reports(peer) for topic in each.report.topics)
-    return {each.topic_id for each in topics if each.name == name}
+    topics = (topic for broker in await read_reports(peer) for topic in broker.report.topics)
+    return {topic.topic_id for topic in topics if topic.name == name}
 
 
 async def serves_only_apache_kafka(peer: Metadata) -> bool:
@@ -124,7 +124,7 @@ def partitions_of(
     Raises:
         RemoteResourceNotFoundError: the topic has no such partition.
     """
-    numbers = sorted(each.partition for each in topic.partitions)
+    numbers = sorted(partition.partition for partition in topic.partitions)
     if partition is not None and partition not in numbers:
         raise RemoteResourceNotFoundError(
             f"topic {topic.name!r} has no partition {partition}; it has {len(numbers)}, numbered from 0",

@@ -27,7 +27,7 @@ class ManagedPartition(NamedTuple):
     @property
     def failing_task(self) -> manager_pb2.TaskState | None:
         """The first task whose last run failed."""
-        return next((each for each in self.state.tasks if each.last_error_reason), None)
+        return next((task for task in self.state.tasks if task.last_error_reason), None)
 
 
 class Listing(NamedTuple):
@@ -61,10 +61,10 @@ async def _read_all(peers: Sequence[Manager], topic: str, *, brief: bool) -> Lis
     # precedence.
     best: dict[tuple[str, int], _Listed] = {}
     for listing in await in_parallel(_read_one(peer, topic, brief=brief) for peer in peers):
-        for each in listing:
-            if each.rank > best.setdefault(each.key, each).rank:
-                best[each.key] = each
-    rows = (each.row for each in best.values() if each.row)
+        for claim in listing:
+            if claim.rank > best.setdefault(claim.key, claim).rank:
+                best[claim.key] = claim
+    rows = (claim.row for claim in best.values() if claim.row)
     return Listing(sorted(rows, key=lambda row: row.name), len(best))
 
 
@@ -73,8 +73,8 @@ async def _read_one(peer: Manager, topic: str, *, brief: bool) -> list[_Listed]:
     async with peer.list_partitions.open(topic=topic, brief=brief) as pages:
         async for page in pages:
             found += (
-                _Listed((each.topic_id, each.partition), (each.leader_epoch, each.leader), None)
-                for each in page.up_to_date
+                _Listed((row.topic_id, row.partition), (row.leader_epoch, row.leader), None)
+                for row in page.up_to_date
             )
             for state in page.partitions:
                 where, row = state.topic_id_partition, ManagedPartition(state, peer.address)
@@ -94,7 +94,7 @@ async def managers_of(
         except RemoteResourceNotFoundError:
             continue
         known.append((peer, answer.partition))
-    return sorted(known, key=lambda each: (each[1].leader_epoch, each[1].leader), reverse=True)
+    return sorted(known, key=lambda entry: (entry[1].leader_epoch, entry[1].leader), reverse=True)
 
 
 async def find_manager(

@@ -26,7 +26,7 @@ async def read_kafka_topics(
     """The topics with a name (empty: any) that have segments and are not the broker nodes'."""
     call = peer.list_kafka_topics.within(_COUNTING_S if with_counts else None)
     pages = await _if_supported(call(topic=name, with_counts=with_counts))
-    return [each for page in pages for each in page.topics]
+    return [topic for page in pages for topic in page.topics]
 
 
 async def _if_supported(listing: Awaitable[list[T]]) -> list[T]:

@@ -156,7 +156,7 @@ async def read_topic_defaults(metadata: Metadata, snapshot: pb.ClusterSnapshot) 
     """The parsed defaults of topic configs: those that the cluster has agreed on, and otherwise one broker's."""
     properties: dict[str, str] = {}
     scopes = [""]
-    if broker := max(snapshot.brokers, key=lambda each: each.alive, default=None):
+    if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
         scopes.append(str(broker.broker_id))
         answer = await metadata.describe_configs(
             resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
@@ -172,7 +172,7 @@ async def read_topic_defaults(metadata: Metadata, snapshot: pb.ClusterSnapshot) 
         with suppress(InvalidConfigurationError):
             parse_topic_defaults({name: text})
             valid[name] = text
-    agreed = {each.key: each.value for each in snapshot.defaults if each.value}
+    agreed = {default.key: default.value for default in snapshot.defaults if default.value}
     return parse_topic_defaults(valid) | _parsed(agreed)
 
 

@@ -23,13 +23,15 @@ async def locate_partitions(
     peer = session.metadata
     snapshot = await peer.snapshot()
     found = [where for topic in snapshot.topics for where in partitions_of(topic)]
-    found += [each.partition for each in await read_remote_partitions(peer, name or "")]
+    found += [row.partition for row in await read_remote_partitions(peer, name or "")]
     found += [
         partition_pb2.TopicIdPartition(
-            topic_id=each.topic.topic_id, topic=each.topic.name, partition=each.state.partition
+            topic_id=replica.topic.topic_id,
+            topic=replica.topic.name,
+            partition=replica.state.partition,
         )
         for broker in await read_reports(peer)
-        for each in replicas_of(broker)
+        for replica in replicas_of(broker)
     ]
     found = [where for where in found if name in (None, where.topic)]
     if name is not None and not found:
@@ -60,7 +62,7 @@ async def stored_segments(
 ) -> list[segment_pb2.StoredSegment]:
     """The segments in the store whose keys start with a prefix."""
     listing = await session.storage.list_stored_segments.within(timeout_s)(prefix=prefix)
-    return [each.segment for each in listing]
+    return [response.segment for response in listing]
 
 
 async def _stored_partitions(session: Session, name: str) -> list[partition_pb2.TopicIdPartition]:
@@ -69,5 +71,5 @@ async def _stored_partitions(session: Session, name: str) -> list[partition_pb2.
     except AquiferError as error:
         text = f"there is no topic {name!r} in metadata, and searching the store for an Apache Kafka topic failed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-    found = (each.metadata.segment_id.topic_id_partition for each in stored)
+    found = (segment.metadata.segment_id.topic_id_partition for segment in stored)
     return [where for where in found if where.topic == name]

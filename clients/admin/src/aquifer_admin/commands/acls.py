@@ -164,14 +164,14 @@ async def create(
         principal, resources, operation, host, allow=allow, deny=deny, prefixed=prefixed
     )
     acls = replace(given, producer=producer, consumer=consumer, idempotent=idempotent).exact()
-    for each in acls:
-        check_effective(each)
+    for acl in acls:
+        check_effective(acl)
     async with connect(session, admin_settings(session)) as kafka:
         stored = set(await read_acls(kafka))
         if not dry_run:
             # Also those that are listed: the broker's copy can be behind a deletion.
             await create_acls(kafka, acls)
-    new = _rows(each for each in acls if each not in stored)
+    new = _rows(acl for acl in acls if acl not in stored)
     report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
     return _with_others(report, "existing", "Already there", [e for e in acls if e in stored])
 
@@ -290,7 +290,7 @@ def _explanation_report(question: Question, found: Explanation) -> Report:
     )
     origin = f" from {question.host}" if question.host else ""
     ground = _GROUNDS[found.ground]
-    granted = {each.operation for each in found.deciding}
+    granted = {acl.operation for acl in found.deciding}
     if granted and granted.isdisjoint((question.operation, Operation.ALL)):
         ground += f" Allowing {word(Operation, min(granted))} implies {operation}."
     lists = {
@@ -364,13 +364,13 @@ def _with_others(report: Report, key: str, title: str, acls: Sequence[Acl]) -> R
 def _rows(acls: Iterable[Acl]) -> list[Document]:
     return [
         {
-            "principal": each.principal,
-            "permission": word(Permission, each.permission_type),
-            "operation": word(Operation, each.operation),
-            "resource_type": word(ResourceType, each.resource_type),
-            "resource_name": each.resource_name,
-            "pattern_type": word(PatternType, each.pattern_type),
-            "host": each.host,
+            "principal": acl.principal,
+            "permission": word(Permission, acl.permission_type),
+            "operation": word(Operation, acl.operation),
+            "resource_type": word(ResourceType, acl.resource_type),
+            "resource_name": acl.resource_name,
+            "pattern_type": word(PatternType, acl.pattern_type),
+            "host": acl.host,
         }
-        for each in acls
+        for acl in acls
     ]

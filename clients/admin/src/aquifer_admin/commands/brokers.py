@@ -32,7 +32,7 @@ _BROKER = (
     Column(key="homes", header="HOMES", justify="right"),
     Column(key="log_bytes", header="LOG BYTES", show=as_bytes, justify="right"),
 )
-_OF_KAFKA = tuple(each for each in _BROKER if each.key not in ("stateless", "homes"))
+_OF_KAFKA = tuple(column for column in _BROKER if column.key not in ("stateless", "homes"))
 
 
 @command(app, "list", asks_kafka=True, on_replica=True)
@@ -42,9 +42,9 @@ async def list_brokers(session: Session) -> Report:
     rows = list(map(asdict, await read_broker_loads(session, snapshot)))
     apache = await read_apache(session, snapshot)
     parts = [table("Brokers", _BROKER, rows)] if rows or not apache.clusters else []
-    for cluster in (each for each in apache.clusters if each.brokers):
+    for cluster in (cluster for cluster in apache.clusters if cluster.brokers):
         own = [
-            asdict(each) | kafka_fields(cluster.cluster_id) for each in apache_broker_loads(cluster)
+            asdict(load) | kafka_fields(cluster.cluster_id) for load in apache_broker_loads(cluster)
         ]
         parts.append(table(f"Brokers of Apache Kafka cluster {cluster.cluster_id}", _OF_KAFKA, own))
         rows = [*rows, *own]
@@ -106,13 +106,13 @@ async def remove(
 
 
 def _next_steps(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
-    for each in brokers:
-        name, removal = f"Broker {each.broker_id}", f"`aquifer brokers remove {each.broker_id}`"
-        if each.stateless:
+    for broker in brokers:
+        name, removal = f"Broker {broker.broker_id}", f"`aquifer brokers remove {broker.broker_id}`"
+        if broker.stateless:
             yield f"{name} is stateless and needs no moves. Stopping it removes it."
-        elif not each.replicas:
-            step = "Run" if each.state == "down" else "Stop it, then run"
+        elif not broker.replicas:
+            step = "Run" if broker.state == "down" else "Stop it, then run"
             yield f"{name} has no replicas. {step} {removal}."
-        if each.homes:
-            homes = counted(each.homes, "coordinated partition")
+        if broker.homes:
+            homes = counted(broker.homes, "coordinated partition")
             yield f"{name} is the home of {homes}; other brokers take over when it stops."

@@ -118,7 +118,7 @@ async def consume(
             async with reader:
                 commits = Commits(cluster, owner, topic)
                 # A group that cannot commit fails before anything is printed.
-                await commits.note({number: each.start for number, each in ranges.items()})
+                await commits.note({number: offsets.start for number, offsets in ranges.items()})
                 await commits.commit()
                 total = None if follow else sum(map(len, ranges.values()))
                 await _copy(reader, printer, commits, count, total)
@@ -133,7 +133,7 @@ async def _copy(
     with progress_by_count() as progress:
         if not printer.is_file:
             progress.stop()
-        most = min((each for each in (count, total) if each is not None), default=None)
+        most = min((limit for limit in (count, total) if limit is not None), default=None)
         bar = progress.add_task("consuming", total=most)
         try:
             while not reader.is_done and count != 0:

@@ -81,7 +81,7 @@ _COSTS: Final = (
     *(
         Column(key=key, header=header, show=as_money, justify="right")
         for key, header in (
-            _PRICED | {each: f"IF {each.upper()}" for each in _ALTERNATIVES}
+            _PRICED | {alternative: f"IF {alternative.upper()}" for alternative in _ALTERNATIVES}
         ).items()
     ),
 )
@@ -125,7 +125,7 @@ async def cost(
     if print_prices:
         return Report(document=asdict(prices), body=Text(prices.as_toml()))
     extents = await read_extents(session)
-    for name in sorted(set(topics or ()) - {each.name for each in extents.topics}):
+    for name in sorted(set(topics or ()) - {topic.name for topic in extents.topics}):
         topic_in(extents.snapshot, name)
     assumptions = Assumptions(consumers=consumers, zones=zones)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
@@ -134,10 +134,10 @@ async def cost(
         "prices": asdict(prices),
         "total_cost": _rounded(costs.total_cost),
         "all_diskless_cost": _rounded(costs.all_diskless_cost),
-        "topics": [_document(each) for each in costs.topics],
+        "topics": [_document(topic) for topic in costs.topics],
         "trash": None
         if trash is None
-        else [asdict(each) | {"store_cost": _rounded(each.store_cost)} for each in trash],
+        else [asdict(row) | {"store_cost": _rounded(row.store_cost)} for row in trash],
         "assumptions": list(costs.assumed),
         "notices": list(costs.notices),
         "advice": _advice(costs),
@@ -153,18 +153,18 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
     if not costs.topics:
         return stacked("Topics: none")
     measured = [
-        _measured(each) | {"topic": _name(each), "kind": each.extents.kind.value}
-        for each in costs.topics
+        _measured(topic) | {"topic": _name(topic), "kind": topic.extents.kind.value}
+        for topic in costs.topics
     ]
     tables = [table("Measured: stored now", _MEASURED, measured)]
     if pending := [
-        found._asdict() | {"topic": _name(each)}
-        for each in costs.topics
-        if (found := each.extents.pending) and any(found)
+        found._asdict() | {"topic": _name(topic)}
+        for topic in costs.topics
+        if (found := topic.extents.pending) and any(found)
     ]:
         tables.append(table("Measured: awaiting merging and compaction", _PENDING, pending))
     texts = [*costs.notices, *costs.omissions]
-    if rows := [_row(_name(each), each.estimate) for each in costs.topics if each.estimate]:
+    if rows := [_row(_name(topic), topic.estimate) for topic in costs.topics if topic.estimate]:
         total = [_total(rows, costs)] if len(rows) > 1 and costs.total_cost is not None else []
         tables += [
             table("Estimated: requests and traffic a month", _ESTIMATED, rows),
@@ -217,7 +217,7 @@ def _estimated(estimate: Estimate) -> Document:
         "window_ms": estimate.rate.window_ms,
         "retention": _limit(estimate.retention),
         "local_retention": _limit(estimate.local_retention),
-        **{each: _bill(getattr(estimate, each)) for each in ("current", *_ALTERNATIVES)},
+        **{name: _bill(getattr(estimate, name)) for name in ("current", *_ALTERNATIVES)},
     }
 
 
@@ -225,7 +225,7 @@ def _limit(limit: Limit | None) -> Document | None:
     """Unlimited is -1, as in the configs."""
     if limit is None:
         return None
-    return {key: -1 if math.isinf(each) else each for key, each in asdict(limit).items()}
+    return {key: -1 if math.isinf(value) else value for key, value in asdict(limit).items()}
 
 
 def _bill(bill: Bill | None) -> Document | None:

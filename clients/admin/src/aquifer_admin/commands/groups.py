@@ -117,18 +117,18 @@ async def describe_group(
     for member in group.members or ():
         for key in member.partitions:
             holders.setdefault(key, []).append(member)
-    rows = [_partition(each, holders.get((each.topic, each.partition), [])) for each in lags]
-    members = [_member(each) for each in group.members or ()]
+    rows = [_partition(lag, holders.get((lag.topic, lag.partition), [])) for lag in lags]
+    members = [_member(member) for member in group.members or ()]
     summary = _summary(group, lags)
     parts = [table("Group", _GROUP, [summary]), table("Partitions", _LAG, rows)]
     if members:
         parts.append(table("Members", _MEMBER, members))
-    if any(each.offset is not None and each.offset < (each.log_start_offset or 0) for each in lags):
+    if any(lag.offset is not None and lag.offset < (lag.log_start_offset or 0) for lag in lags):
         parts.append(
             "An offset is below its log start: records were deleted before they were read."
         )
     document = summary | {"partitions": rows, "members": members}
-    return _report(document, stacked(*parts), _messages(each.error for each in lags))
+    return _report(document, stacked(*parts), _messages(lag.error for lag in lags))
 
 
 @command(app, "reset", talks_kafka=True)
@@ -230,17 +230,17 @@ async def copy_group(
             await plan.apply(source)
     rows: list[Document] = list(map(asdict, plan.offsets))
     parts = [table("Copied" if write else "Dry run; nothing changes without --apply", _RESET, rows)]
-    if not all(each.is_committed for each in plan.offsets):
+    if not all(offset.is_committed for offset in plan.offsets):
         parts.append("A partition in which the group has no offset gets its log start.")
     document: Document = {"group": group_id, "applied": write, "partitions": rows}
     return Report(document=document, body=stacked(*parts))
 
 
 def _reset_report(group: Group, plan: Sequence[Reset], *, written: bool) -> Report:
-    rows: list[Document] = [asdict(each) for each in plan]
+    rows: list[Document] = [asdict(reset) for reset in plan]
     title = "Reset" if written else "Dry run; nothing changes without --apply"
     parts = [table(title, _RESET, rows)]
-    if any(each.is_clamped for each in plan):
+    if any(reset.is_clamped for reset in plan):
         parts.append("An offset outside the log is replaced by the log's start or end.")
     if group.is_active:
         parts.append("The group has members. Stop them before you apply the reset.")
@@ -261,7 +261,7 @@ def _summary(group: Group, lags: Sequence[PartitionLag]) -> Document:
         "state": group.state,
         "member_count": None if group.members is None else len(group.members),
         "lag": total_lag(lags),
-        "topics": sorted({each.topic for each in lags}),
+        "topics": sorted({lag.topic for lag in lags}),
     }
 
 
@@ -273,8 +273,8 @@ def _partition(lag: PartitionLag, holders: Sequence[Member]) -> Document:
         "log_start_offset": lag.log_start_offset,
         "log_end_offset": lag.log_end_offset,
         "lag": lag.lag,
-        "clients": sorted({each.client_id for each in holders}),
-        "member_ids": [each.member_id for each in holders],
+        "clients": sorted({holder.client_id for holder in holders}),
+        "member_ids": [holder.member_id for holder in holders],
     }
 
 
@@ -290,7 +290,7 @@ def _member(member: Member) -> Document:
 
 
 def _messages(errors: Iterable[AquiferError | None]) -> list[str]:
-    return list(dict.fromkeys(each.message for each in errors if each))
+    return list(dict.fromkeys(error.message for error in errors if error))
 
 
 def _report(document: Document, body: RenderableType, errors: list[str]) -> Report:

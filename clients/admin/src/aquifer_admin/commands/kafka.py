@@ -27,8 +27,8 @@ _COUNTS = {
 _TOPIC = (
     Column(key="topic", header="TOPIC"),
     *(
-        Column(key=key, header=each, show=as_count, justify="right")
-        for key, each in _COUNTS.items()
+        Column(key=key, header=heading, show=as_count, justify="right")
+        for key, heading in _COUNTS.items()
     ),
     Column(key="cluster_id", header="CLUSTER"),
     Column(key="topic_id", header="TOPIC ID"),
@@ -43,9 +43,9 @@ async def check(session: Session) -> Report:
     Needs --bootstrap, and a user who may describe the configs of the cluster and its topics. Exits with 1 if tiering cannot work.
     """
     checked = await check_kafka(session)
-    cluster, ok = checked.cluster, not any(each.is_error for each in checked.findings)
-    brokers = [each.broker_id for each in cluster.brokers if each.alive]
-    tiered = sum(each.is_tiered and not each.is_gone for each in cluster.topics)
+    cluster, ok = checked.cluster, not any(finding.is_error for finding in checked.findings)
+    brokers = [broker.broker_id for broker in cluster.brokers if broker.alive]
+    tiered = sum(topic.is_tiered and not topic.is_gone for topic in cluster.topics)
     verdict = (
         f"Cluster {cluster.cluster_id}, with {counted(len(brokers), 'broker')} and {counted(tiered, 'tiered topic')},"
         f" {'is set up for tiering' if ok else 'needs the changes above'}."
@@ -70,26 +70,28 @@ async def segments(
     stored = await read_kafka_topics(session.metadata, topic or "", with_counts=True)
     counts = [
         {
-            "aquifer_segments": each.segments
-            - each.other_plugin_segments
-            - each.unchecked_segments,
-            "other_plugin_segments": each.other_plugin_segments,
-            "unchecked_segments": each.unchecked_segments,
+            "aquifer_segments": topic.segments
+            - topic.other_plugin_segments
+            - topic.unchecked_segments,
+            "other_plugin_segments": topic.other_plugin_segments,
+            "unchecked_segments": topic.unchecked_segments,
         }
-        for each in stored
+        for topic in stored
     ]
     rows = [
         {
-            "topic": each.name,
-            "topic_id": each.topic_id,
-            "cluster_id": each.cluster_id or None,
+            "topic": topic.name,
+            "topic_id": topic.topic_id,
+            "cluster_id": topic.cluster_id or None,
             **own,
         }
-        for each, own in sorted(zip(stored, counts, strict=True), key=lambda pair: pair[0].name)
+        for topic, own in sorted(zip(stored, counts, strict=True), key=lambda pair: pair[0].name)
     ]
-    totals = {key: sum(each[key] for each in counts) for key in _COUNTS}
+    totals = {key: sum(count[key] for count in counts) for key in _COUNTS}
     is_certain = not totals["unchecked_segments"]
-    columns = [each for each in _TOPIC if not (is_certain and each.key == "unchecked_segments")]
+    columns = [
+        column for column in _TOPIC if not (is_certain and column.key == "unchecked_segments")
+    ]
     summary = (
         f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
         f" and other plugins have {totals['other_plugin_segments']:,}."

@@ -193,8 +193,8 @@ async def confirm(
     ask = None if yes else partial(confirm_loss, yes=False)
     found = await expiration.confirm(session, topic, write=write, ask=ask)
     paused, resumed = found.paused, found.resumed
-    rows = [asdict(each) for each in found.partitions]
-    failed = any(each.error for each in found.partitions)
+    rows = [asdict(partition) for partition in found.partitions]
+    failed = any(partition.error for partition in found.partitions)
     if not paused:
         summary = "No topic has expiration paused."
     elif write:
@@ -214,26 +214,28 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     holdings, planned, restore = outcome.plan.holdings, outcome.segments, outcome.restore
     refused, journal, findings = outcome.refused, outcome.journal, outcome.findings
     rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
-    totals = Counter(str(each.action) for segments in planned.values() for each in segments)
+    totals = Counter(str(segment.action) for segments in planned.values() for segment in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
-    damage = [{"error": each} for each in journal.damage] if journal else []
+    damage = [{"error": damage} for damage in journal.damage] if journal else []
     logs = [
-        asdict(each)
+        asdict(partition)
         | {
-            name: list(map(offsets_text, getattr(each, name)))
+            name: list(map(offsets_text, getattr(partition, name)))
             for name in ("gaps", "overtaken", "overwriting")
         }
-        for each in (journal.partitions if journal else ())
+        for partition in (journal.partitions if journal else ())
     ]
-    reach = [asdict(each) | {"gaps": list(map(offsets_text, each.gaps))} for each in outcome.reach]
+    reach = [
+        asdict(reach) | {"gaps": list(map(offsets_text, reach.gaps))} for reach in outcome.reach
+    ]
     unused = [
-        _unused_row(key, each)
+        _unused_row(key, segment)
         for key, segments in planned.items()
-        for each in segments
-        if each.is_lacking or each.stored.missing_keys or each.action is Action.LATE
+        for segment in segments
+        if segment.is_lacking or segment.stored.missing_keys or segment.action is Action.LATE
     ]
-    stale = [each for each in logs if each["stale_files"]]
-    overtaken = [each for each in logs if each["overtaken"]]
+    stale = [log for log in logs if log["stale_files"]]
+    overtaken = [log for log in logs if log["overtaken"]]
     failed = not outcome.is_complete
     cluster = None if restore is None else _cluster_row(restore)
     others = [
@@ -334,17 +336,19 @@ def _partition_row(
     key: PartitionKey, segments: Sequence[PlannedSegment], restore: ClusterRestore | None
 ) -> Document:
     topic, topic_id, partition = key
-    counts = Counter(str(each.action) for each in segments)
+    counts = Counter(str(segment.action) for segment in segments)
     return {
         "topic": topic,
         "topic_id": topic_id,
         "partition": partition,
-        "start_offset": min(each.metadata.start_offset for each in segments),
-        "end_offset": max(each.metadata.end_offset for each in segments),
+        "start_offset": min(segment.metadata.start_offset for segment in segments),
+        "end_offset": max(segment.metadata.end_offset for segment in segments),
         **{str(action): counts[action] for action in Action},
-        "incomplete": sum(bool(each.stored.missing_keys) for each in segments),
+        "incomplete": sum(bool(segment.stored.missing_keys) for segment in segments),
         "add_bytes": sum(
-            each.metadata.segment_size_bytes for each in segments if each.action is Action.ADD
+            segment.metadata.segment_size_bytes
+            for segment in segments
+            if segment.action is Action.ADD
         ),
         "past_retention": restore and restore.past_retention(topic_id, segments),
         "gaps": list(map(offsets_text, find_gaps(segments))),

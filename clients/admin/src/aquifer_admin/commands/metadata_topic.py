@@ -40,7 +40,7 @@ _PARTITION = (
     Column(key="topic", header="TOPIC"),
     Column(key="topic_id", header="TOPIC ID"),
     Column(key="partition", header="PARTITION", justify="right"),
-    *(Column(key=str(each), header=str(each).upper(), justify="right") for each in Action),
+    *(Column(key=str(action), header=str(action).upper(), justify="right") for action in Action),
 )
 _REFUSED = (
     Column(key="segment_id", header="SEGMENT ID"),
@@ -185,7 +185,7 @@ def _topic(
 def _with_ports(bootstrap: str) -> str:
     """These commands also take librdkafka's list, in which the port is optional."""
     hosts = bootstrap.replace(",", " ").split()
-    return ",".join(each if re.search(r":\d+$", each) else f"{each}:9092" for each in hosts)
+    return ",".join(host if re.search(r":\d+$", host) else f"{host}:9092" for host in hosts)
 
 
 async def _node_cluster(
@@ -221,7 +221,7 @@ def _report(
     written: bool,
     refused: Mapping[str, str],
 ) -> Report:
-    refusals = [{"segment_id": each, "error": text} for each, text in refused.items()]
+    refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     document: Document = {
         "ok": not refusals,
         "applied": written,
@@ -244,6 +244,6 @@ def _rows(planned: Mapping[PartitionKey, Sequence[Move]]) -> list[Document]:
 
 def _row(key: PartitionKey, moves: Sequence[Move]) -> Document:
     topic, topic_id, partition = key
-    counts = Counter(str(each.action) for each in moves)
+    counts = Counter(str(move.action) for move in moves)
     named = {"topic": topic, "topic_id": topic_id, "partition": partition}
     return {**named, **{str(action): counts[action] for action in Action}}

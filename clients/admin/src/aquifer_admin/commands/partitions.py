@@ -51,9 +51,9 @@ _PARTITION = (
     Column(key="last_error_reason", header="LAST ERROR", bad=bool),
 )
 _LISTED = tuple(
-    each
-    for each in _PARTITION
-    if each.key not in ("leader_epoch", "last_stable_offset", "next_run_in_ms")
+    column
+    for column in _PARTITION
+    if column.key not in ("leader_epoch", "last_stable_offset", "next_run_in_ms")
 )
 _DESCRIBED = (
     *_PARTITION,
@@ -122,24 +122,27 @@ async def list_partitions(
         if has_broker_nodes(snapshot) or await _has_manager(session)
         else []
     )
-    rows += [_kafka_row(*each) for each in tiered_logs(apache)]
+    rows += [_kafka_row(*partition) for partition in tiered_logs(apache)]
     return with_notices(_listing(rows), apache.failure_notices)
 
 
 async def _has_manager(session: Session) -> bool:
-    return any(each.is_serving for each in await in_parallel(map(probe_service, session.managers)))
+    return any(
+        manager.is_serving for manager in await in_parallel(map(probe_service, session.managers))
+    )
 
 
 async def _managed_rows(session: Session, topic: str | None) -> list[documents.Document]:
     return [
-        documents.partition_state(*each) for each in await read_partitions(session, topic or "")
+        documents.partition_state(*partition)
+        for partition in await read_partitions(session, topic or "")
     ]
 
 
 def _listing(rows: list[documents.Document]) -> Report:
-    clusters = {each.get("cluster_id") for each in rows}
+    clusters = {row.get("cluster_id") for row in rows}
     columns = (*_LISTED, _CLUSTER) if len(clusters) > 1 else _LISTED
-    shown = [{"cluster_id": None} | each for each in rows]
+    shown = [{"cluster_id": None} | row for row in rows]
     return Report(document={"partitions": rows}, body=table("Partitions", columns, shown))
 
 
@@ -149,10 +152,10 @@ def _kafka_row(topic: ApacheTopic, log: ApacheLog) -> documents.Document:
         topic.cluster_id
     )
     unknown = ["manager", "next_run_in_ms", "copied_segments", "copied_bytes", "deleted_segments"]
-    unknown += [each.key for each in _LAG if log.reported is None]
-    unknown += [each.key for each in _OFFSETS if log.offsets is None]
+    unknown += [column.key for column in _LAG if log.reported is None]
+    unknown += [column.key for column in _OFFSETS if log.offsets is None]
     unknown += ["leader_broker_id"] * (log.leader < 0) + ["paused"] * (topic.settings is None)
-    tasks = [each | dict.fromkeys(("running", "next_run_in_ms", "runs")) for each in row["tasks"]]
+    tasks = [task | dict.fromkeys(("running", "next_run_in_ms", "runs")) for task in row["tasks"]]
     return row | dict.fromkeys(unknown) | {"tasks": tasks}
 
 
@@ -170,9 +173,9 @@ async def describe(
     if of_kafka is not None:
         row = _kafka_row(of_kafka, logs_of(of_kafka, partition)[0])
         shown = [
-            each
-            for each in (*_DESCRIBED, _CLUSTER)
-            if row[each.key] is not None and each.key != "leader"
+            column
+            for column in (*_DESCRIBED, _CLUSTER)
+            if row[column.key] is not None and column.key != "leader"
         ]
         body = stacked(
             details("Partition", shown, row), table("Failing tasks", _TASK, row["tasks"])
@@ -219,7 +222,7 @@ async def run_task(
         type=manager_pb2.TaskType.Value(f"TASK_TYPE_{task.name}"),
         dry_run=dry_run,
     )
-    rows = [documents.task_action(each) for each in answer.actions]
+    rows = [documents.task_action(action) for action in answer.actions]
     document = {
         "topic": topic,
         "partition": partition,

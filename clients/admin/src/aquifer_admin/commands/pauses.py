@@ -81,7 +81,7 @@ async def resume(
 
 async def list_pauses(session: Session) -> Report:
     """List pauses with their start time, author and reason."""
-    rows = [documents.task_pause(each) for each in await read_pauses(session)]
+    rows = [documents.task_pause(pause) for pause in await read_pauses(session)]
     return Report(
         document={"pauses": rows},
         body=table("Paused", PAUSE_COLUMNS, rows, caption=_WHOLE_TOPICS),
@@ -91,12 +91,12 @@ async def list_pauses(session: Session) -> Report:
 def _report(topic: str, partition: int | None, switched: Switched) -> Report:
     rows = [
         {
-            "topic": each.name[0],
-            "partition": each.name[1],
-            "paused": each.state.paused,
-            "manager": each.manager,
+            "topic": partition.name[0],
+            "partition": partition.name[1],
+            "paused": partition.state.paused,
+            "manager": partition.manager,
         }
-        for each in switched.partitions
+        for partition in switched.partitions
     ]
     untold = [
         {"manager": address, "error_reason": error.reason.value, "error": error.message}

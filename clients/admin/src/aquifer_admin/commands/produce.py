@@ -120,7 +120,7 @@ async def produce(
         key_separator=separator_bytes(key_separator),
         tombstones=tombstones,
     )
-    headers = [_header(each) for each in header or ()]
+    headers = [_header(text) for text in header or ()]
     settings = ClientSettings.read(bootstrap, command_config, kafka_property)
     with await _open(file) as stream:
         source = _input("standard input" if file == "-" else file, stream.fileno())
@@ -242,11 +242,11 @@ def _report(topic: str, sender: Sender, skipped: int) -> Report:
     rows: list[Document] = [
         {
             "partition": number,
-            "records": each.records,
-            "first_offset": each.first_offset,
-            "last_offset": each.last_offset,
+            "records": stored.records,
+            "first_offset": stored.first_offset,
+            "last_offset": stored.last_offset,
         }
-        for number, each in sorted(sender.stored.items())
+        for number, stored in sorted(sender.stored.items())
     ]
     document: Document = {
         "topic": topic,

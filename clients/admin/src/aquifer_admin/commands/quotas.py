@@ -80,7 +80,7 @@ async def list_quotas(
     wanted = _entity((user, default_user), (client_id, default_client_id), (ip, default_ip))
     async with connect(session, admin_settings(session)) as cluster:
         stored = await read_quotas(cluster)
-    rows = _rows(each for each in stored if wanted.items() <= each.entity.items())
+    rows = _rows(quota for quota in stored if wanted.items() <= quota.entity.items())
     return Report(document={"quotas": rows}, body=table("Quotas", _COLUMNS, rows))
 
 
@@ -110,11 +110,11 @@ async def create(
     if len(values) < len(quotas):
         raise UsageError("give each quota once")
     async with connect(session, admin_settings(session)) as cluster:
-        before = [each for each in await read_quotas(cluster) if each.entity == entity]
+        before = [quota for quota in await read_quotas(cluster) if quota.entity == entity]
         await alter_quotas(cluster, entity, values, dry_run=dry_run)
-    previous = {each["key"]: each["value"] for each in _rows(before)}
+    previous = {row["key"]: row["value"] for row in _rows(before)}
     made = _rows(Quota(entity=entity, key=key, value=values[key]) for key in sorted(values))
-    rows = [each | {"previous_value": previous.get(each["key"])} for each in made]
+    rows = [row | {"previous_value": previous.get(row["key"])} for row in made]
     return change_report("created", "quota", (*_COLUMNS, _PREVIOUS), rows, dry_run=dry_run)
 
 
@@ -139,14 +139,14 @@ async def delete(
     entity = _given(_entity((user, default_user), (client_id, default_client_id), (ip, default_ip)))
     wanted = set(map(_key, keys or ()))
     async with connect(session, admin_settings(session)) as cluster:
-        own = [each for each in await read_quotas(cluster) if each.entity == entity]
-        found = [each for each in own if not wanted or each.key in wanted]
-        if (missing := wanted.difference(each.key for each in found)) or not found:
+        own = [quota for quota in await read_quotas(cluster) if quota.entity == entity]
+        found = [quota for quota in own if not wanted or quota.key in wanted]
+        if (missing := wanted.difference(quota.key for quota in found)) or not found:
             raise InvalidRequestError(
                 f"{shortened(_entity_text(entity))} has no {min(missing, default='quota')}, so nothing"
                 " was deleted; see `aquifer quotas list`"
             )
-        removals = dict.fromkeys(each.key for each in found)
+        removals = dict.fromkeys(quota.key for quota in found)
         work = partial(alter_quotas, cluster, entity, removals, dry_run=False)
         return await delete_shown(work, "quota", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes)
 
@@ -203,9 +203,9 @@ def _assignment(text: str) -> tuple[str, float]:
 def _rows(quotas: Iterable[Quota]) -> list[Document]:
     return [
         {
-            "entity": dict(each.entity),
-            "key": each.key,
-            "value": int(each.value) if each.value.is_integer() else each.value,
+            "entity": dict(quota.entity),
+            "key": quota.key,
+            "value": int(quota.value) if quota.value.is_integer() else quota.value,
         }
-        for each in quotas
+        for quota in quotas
     ]

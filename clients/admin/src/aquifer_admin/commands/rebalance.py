@@ -64,6 +64,6 @@ async def rebalance(
     else:
         outcome = await preview(session, snapshot, proposal)
     notes = []
-    if any(is_coordinated(each.configs) for each in snapshot.topics if goal.covers(each.name)):
+    if any(is_coordinated(topic.configs) for topic in snapshot.topics if goal.covers(topic.name)):
         notes.append("Coordinated topics need no moves: they follow the running brokers.")
     return moves_report(proposal, outcome, *notes)

@@ -124,14 +124,15 @@ async def scrub(
 
 
 def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -> Report:
-    rows = [{"partition": number, **documents.task_action(each)} for number, each in found.findings]
+    rows = [
+        {"partition": number, **documents.task_action(action)} for number, action in found.findings
+    ]
     errors = [
         {"partition": number, "error_reason": error.reason.value, "error": error.message}
         for number, error in found.errors
     ]
     gaps = [
-        {"partition": each.partition, "offsets": offsets_text(each.offsets)}
-        for each in found.accepted
+        {"partition": gap.partition, "offsets": offsets_text(gap.offsets)} for gap in found.accepted
     ]
     audit = found.audit or []
     remedy = (
@@ -154,8 +155,9 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
     body = table(f"Findings in {topic}", _FINDING, rows, caption=_left(found.truncated))
     if found.wal is not None:
         wal = [
-            asdict(each.damage) | {"offsets": list(map(offsets_text, each.offsets or ())) or None}
-            for each in found.wal
+            asdict(damaged.damage)
+            | {"offsets": list(map(offsets_text, damaged.offsets or ())) or None}
+            for damaged in found.wal
         ]
         document["wal_findings"] = wal
         body = stacked(body, table("Findings in WAL files", _WAL_FINDING, wal))

@@ -46,7 +46,7 @@ app = typer.Typer(
 _EPOCHS = Column(
     key="leader_epochs",
     header="EPOCHS",
-    show=lambda epochs: " ".join(f"{each['epoch']}@{each['start_offset']}" for each in epochs),
+    show=lambda epochs: " ".join(f"{epoch['epoch']}@{epoch['start_offset']}" for epoch in epochs),
 )
 _SEGMENT = (
     Column(key="segment_id", header="SEGMENT ID"),
@@ -117,7 +117,7 @@ async def list_segments(
     """List a topic's remote segments in any state, now or at a past time (--at)."""
     found = await locate_partitions(session, topic, partition, topic_id)
     listings = await read_segments_of_all(session.metadata, found, at_ms)
-    rows = [documents.segment(each) for listing in listings for each in listing]
+    rows = [documents.segment(segment) for listing in listings for segment in listing]
     ids = sorted({row["topic_id"] for row in rows} or {where.topic_id for where in found})
     only_id = ids[0] if len(ids) == 1 else None
     document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
@@ -162,7 +162,7 @@ async def history(
 ) -> Report:
     """Show every state change of a segment, even a deleted one."""
     where, events = await find_history(session, segment_id, topic, partition, topic_id)
-    rows = [documents.segment_event(each) for each in events]
+    rows = [documents.segment_event(event) for event in events]
     document = {
         "segment_id": segment_id,
         "topic": where.topic,
@@ -190,7 +190,7 @@ async def verify(
     if segment_ids and topic_id is not None:
         raise typer.BadParameter("give segment ids or --topic-id, not both")
     chosen = (
-        [await find_segment(session, each, topic, partition) for each in segment_ids]
+        [await find_segment(session, segment_id, topic, partition) for segment_id in segment_ids]
         if segment_ids
         else await finished_segments(session, str(topic), partition, topic_id)
     )
@@ -239,7 +239,9 @@ async def warm(
     ] = None,
 ) -> Report:
     """Preload segments into the storage service's caches, as space allows."""
-    chosen = [await find_segment(session, each, topic, partition) for each in segment_ids]
+    chosen = [
+        await find_segment(session, segment_id, topic, partition) for segment_id in segment_ids
+    ]
     with progress_by_bytes() as bars:
         outcomes = await warm_segments(session, chosen, start_position, end_position, as_bars(bars))
     return warmed_report(outcomes)

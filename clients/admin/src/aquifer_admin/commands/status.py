@@ -117,18 +117,20 @@ def add_to(app: typer.Typer) -> None:
 async def status(session: Session) -> Report:
     """Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error."""
     health = await read_health(session)
-    texts = [each for each in health.findings if each.code not in _IN_OTHER_FIELDS]
+    texts = [finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS]
     document: Document = {
-        "ok": not any(each.is_error for each in health.findings),
-        "down": list(dict.fromkeys(each.subject for each in health.findings if each.code in _DOWN)),
-        "errors": [each.text for each in texts if each.is_error],
-        "warnings": [each.text for each in texts if not each.is_error],
+        "ok": not any(finding.is_error for finding in health.findings),
+        "down": list(
+            dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
+        ),
+        "errors": [finding.text for finding in texts if finding.is_error],
+        "warnings": [finding.text for finding in texts if not finding.is_error],
         "findings": finding_documents(health.findings),
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": list(map(_service_document, health.services)),
         "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
         "kafka_clusters": [
-            _cluster_document(each) for each in health.apache.clusters if each.brokers
+            _cluster_document(cluster) for cluster in health.apache.clusters if cluster.brokers
         ],
         "coordinators": list(map(asdict, health.journal.coordinators)),
         "shards": list(map(asdict, health.journal.shards)),
@@ -151,10 +153,10 @@ async def status(session: Session) -> Report:
 
 
 def _cluster_document(cluster: ApacheCluster) -> Document:
-    ages = {each.report.broker_id: each.age_ms for each in cluster.reports}
+    ages = {broker.report.broker_id: broker.age_ms for broker in cluster.reports}
     brokers = [
-        asdict(each) | {"reported_ago_ms": ages.get(each.broker_id)}
-        for each in apache_broker_loads(cluster)
+        asdict(load) | {"reported_ago_ms": ages.get(load.broker_id)}
+        for load in apache_broker_loads(cluster)
     ]
     return {"cluster_id": cluster.cluster_id, "asked": cluster.is_asked, "brokers": brokers}
 
@@ -165,7 +167,7 @@ def _replica_document(replica: ReplicaState) -> Document:
 
 def _replica_tables(replica: ReplicaState) -> Iterator[RenderableType]:
     lags = [*replica.topics[:_MAX_ROWS], *filter(None, [replica.total])]
-    rows = [asdict(each) | {"topic": each.topic or "(all)"} for each in lags]
+    rows = [asdict(lag) | {"topic": lag.topic or "(all)"} for lag in lags]
     yield table("Behind the source", _REPLICA_LAG, rows)
     yield (
         f"This is a read replica of cluster {replica.source_cluster_id},"
@@ -201,8 +203,10 @@ def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     yield table("Services", _SERVICE, document["services"])
     if health.brokers or (health.brokers is not None and not document["kafka_clusters"]):
         yield table("Brokers", _BROKER, document["brokers"])
-    for each in document["kafka_clusters"]:
-        yield table(f"Apache Kafka cluster {each['cluster_id']}", _KAFKA_BROKER, each["brokers"])
+    for cluster in document["kafka_clusters"]:
+        yield table(
+            f"Apache Kafka cluster {cluster['cluster_id']}", _KAFKA_BROKER, cluster["brokers"]
+        )
     if health.journal.shards:
         yield table("Coordinators", _COORDINATOR, document["coordinators"])
         yield table("Journal", _SHARD, document["shards"])

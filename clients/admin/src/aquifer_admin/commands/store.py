@@ -105,8 +105,12 @@ async def check(session: Session) -> Report:
             async for result in answers:
                 results.append(result)
                 progress.update(bar, completed=result.number, total=result.total)
-    failed = [each.name for each in results if each.outcome == storage_pb2.CHECK_OUTCOME_FAILED]
-    degraded = [each.name for each in results if each.outcome == storage_pb2.CHECK_OUTCOME_DEGRADED]
+    failed = [
+        result.name for result in results if result.outcome == storage_pb2.CHECK_OUTCOME_FAILED
+    ]
+    degraded = [
+        result.name for result in results if result.outcome == storage_pb2.CHECK_OUTCOME_DEGRADED
+    ]
     rows = list(map(documents.store_check, results))
     return Report(
         document={"ok": not failed, "failed": failed, "degraded": degraded, "checks": rows},

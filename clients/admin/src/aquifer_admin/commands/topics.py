@@ -68,7 +68,7 @@ _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
-_SHAPE = (*(each for each in _TOPIC[2:] if each.key != "leaderless_partitions"), _DISKLESS)
+_SHAPE = (*(column for column in _TOPIC[2:] if column.key != "leaderless_partitions"), _DISKLESS)
 _OPERATIONS = {
     "set": cluster_pb2.CONFIG_OPERATION_SET,
     "append": cluster_pb2.CONFIG_OPERATION_APPEND,
@@ -91,32 +91,32 @@ async def list_topics(
     snapshot = await session.metadata.snapshot()
     apache = await read_apache(session, snapshot, logs=False)
     found: list[tuple[cluster_pb2.Topic, ApacheTopic | None]] = [
-        (each, None) for each in snapshot.topics
+        (topic, None) for topic in snapshot.topics
     ]
     # Beside broker nodes, segments without an owner may be their own rebuilt ones.
     found += [
-        (each.known, each)
-        for each in apache.topics
-        if not each.is_gone and (each.cluster_id or not has_broker_nodes(snapshot))
+        (topic.known, topic)
+        for topic in apache.topics
+        if not topic.is_gone and (topic.cluster_id or not has_broker_nodes(snapshot))
     ]
-    found.sort(key=lambda each: each[0].name)
-    rows = [_row(*each) for each in found]
+    found.sort(key=lambda pair: pair[0].name)
+    rows = [_row(*pair) for pair in found]
     shown = [
         *_TOPIC,
-        *(each for each in (_DISKLESS, _CLUSTER) if any(each.key in row for row in rows)),
+        *(column for column in (_DISKLESS, _CLUSTER) if any(column.key in row for row in rows)),
     ]
     notices: Sequence[str] = apache.notices
     if sizes:
         extents = await _read_sizes(session, snapshot, None, apache)
-        by_id = {each.topic_id: each for each in extents.topics}
+        by_id = {topic.topic_id: topic for topic in extents.topics}
         for (topic, _), row in zip(found, rows, strict=True):
             if measured := by_id.get(topic.topic_id):
                 row.update(_topic_sizes(topic, measured))
         # The id makes way, so that a row stays on one line.
-        shown = [each for each in shown if each.key != "topic_id"]
-        shown += [each for each in _SIZES if any(each.key in row for row in rows)]
+        shown = [column for column in shown if column.key != "topic_id"]
+        shown += [column for column in _SIZES if any(column.key in row for row in rows)]
         notices = extents.notices
-    blank = dict.fromkeys(each.key for each in shown)
+    blank = dict.fromkeys(column.key for column in shown)
     body = table("Topics", shown, [blank | row for row in rows], caption=" ".join(notices) or None)
     return Report(document={"topics": rows} | _notices(notices), body=body)
 
@@ -134,7 +134,7 @@ async def describe(
         else await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
     )
     extents = await _read_sizes(session, snapshot, topic, apache)
-    measured = next((each for each in extents.topics if each.topic_id == found.topic_id), None)
+    measured = next((topic for topic in extents.topics if topic.topic_id == found.topic_id), None)
     if measured is None:
         raise RemoteResourceNotFoundError(
             f"topic {topic!r} has only unfinished segments; see `aquifer segments list {shell_arguments(topic)}`",
@@ -142,17 +142,17 @@ async def describe(
         )
     row = _row(found, of_kafka) | _topic_sizes(found, measured)
     columns = [
-        each for each in (*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS) if each.key in row
+        column for column in (*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS) if column.key in row
     ]
     if of_kafka is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
-    ordered = sorted(found.partitions, key=lambda each: each.partition)
-    sizes = [each for each in _SIZES if each.key in row]
+    ordered = sorted(found.partitions, key=lambda partition: partition.partition)
+    sizes = [column for column in _SIZES if column.key in row]
     unknown = {"isr": None} if of_kafka and of_kafka.settings is None else {}
     partitions = [
-        documents.topic_partition(each) | _partition_sizes(part, sizes) | unknown
-        for each, part in zip(ordered, measured.partitions, strict=True)
+        documents.topic_partition(partition) | _partition_sizes(part, sizes) | unknown
+        for partition, part in zip(ordered, measured.partitions, strict=True)
     ]
     caption = " ".join(extents.notices) or None
     body = stacked(
@@ -317,7 +317,7 @@ async def alter(
     return replace(
         parts[0],
         document=parts[-1].document | parts[0].document,
-        body=stacked(*(each.body for each in parts)),
+        body=stacked(*(part.body for part in parts)),
     )
 
 
@@ -341,13 +341,13 @@ def _row(known: cluster_pb2.Topic, of_kafka: ApacheTopic | None) -> Document:
 
 def _shape(result: cluster_pb2.TopicResult) -> Document:
     known = documents.topic(result.topic) if result.HasField("topic") else {}
-    return {each.key: known[each.key] for each in _SHAPE if each.key in known}
+    return {column.key: known[column.key] for column in _SHAPE if column.key in known}
 
 
 def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
     rows = [documents.topic_outcome(result) | _shape(result) for result in results]
     done = [row for row in rows if not row["error_reason"]]
-    columns = [*_OUTCOME, *(each for each in _SHAPE if all(each.key in row for row in done))]
+    columns = [*_OUTCOME, *(column for column in _SHAPE if all(column.key in row for row in done))]
     errors = [
         f"{row['topic']}: {row['error']} ({row['error_reason']})"
         for row in rows
@@ -366,7 +366,7 @@ async def _read_sizes(
 ) -> Extents:
     """Only diskless topics need the brokers, which an operator's machine may be unable to reach."""
     chosen = (each for each in snapshot.topics if topic in (None, each.name))
-    ask_brokers = any(may_have_placeholders(each.configs) for each in chosen)
+    ask_brokers = any(may_have_placeholders(topic.configs) for topic in chosen)
     return await read_extents(
         session, topic, snapshot=snapshot, ask_brokers=ask_brokers, apache=apache
     )
@@ -386,7 +386,7 @@ def _partition_sizes(measured: PartitionExtents, columns: Sequence[Column]) -> D
         "remote_bytes": measured.bucket and measured.bucket.size_bytes,
         "wal_bytes": measured.wal and measured.wal.size_bytes,
     }
-    return {each.key: sizes[each.key] for each in columns}
+    return {column.key: sizes[column.key] for column in columns}
 
 
 def _notices(notices: Sequence[str]) -> Document:

@@ -65,7 +65,7 @@ async def _end(session: Session, request: EndHangingTransactionsRequest) -> Repo
         raise typer.BadParameter("--partition needs --topic")
     ended = await end_hanging(session, request)
     rows = [{"topic": topic, "partition": number} for topic, number in ended.partitions]
-    errors = [f"{each.message}; repeat the command" for each in ended.errors]
+    errors = [f"{error.message}; repeat the command" for error in ended.errors]
     if not (rows or errors):
         errors.append(
             f"no such transaction of producer {request.producer_id} hangs; see `aquifer status`"

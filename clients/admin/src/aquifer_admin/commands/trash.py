@@ -129,7 +129,7 @@ async def restore(
     if deleted.restored_from:
         # An interrupted restore of another topic's segments.
         whole = await read_trash(session)
-        source = (each.topic for each in whole.segments if each.topic_id == deleted.restored_from)
+        source = (row.topic for row in whole.segments if row.topic_id == deleted.restored_from)
         return await _restore_segments(
             session, whole, next(source, topic), deleted.restored_from, new_name=topic, reasons=[]
         )
@@ -149,7 +149,7 @@ async def empty(
     await session.metadata.snapshot()  # refuses a read replica
     chosen = to_erase(await read_trash(session, topic or ""), topic_id)
     if (chosen.topics or chosen.segments) and not yes:
-        offsets = sum(each.offsets for each in chosen.segments)
+        offsets = sum(row.offsets for row in chosen.segments)
         confirm(
             f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'record')} in deleted segments, for good?",
             _tables(chosen, by_partition=False),
@@ -162,7 +162,9 @@ async def empty(
         )
     return Report(
         document={
-            "topics": [{"topic": each.topic, "topic_id": each.topic_id} for each in chosen.topics],
+            "topics": [
+                {"topic": topic.topic, "topic_id": topic.topic_id} for topic in chosen.topics
+            ],
             "segments": segments,
             "stored_bytes": stored_bytes,
         },
@@ -173,7 +175,7 @@ async def empty(
 def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
     segments = trash.segments if by_partition else trash.segments_by_topic
     columns = [*_NAMED, *((_PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
-    if not all(each.is_own for each in segments):
+    if not all(row.is_own for row in segments):
         columns.append(_OWN)
     return stacked(
         table("Deleted topics", _TOPICS, list(map(asdict, trash.topics))),
@@ -184,7 +186,7 @@ def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
 async def _restore_topic(session: Session, deleted: DeletedTopic, *, replace: bool) -> Report:
     made = await restore_topic(session, deleted, replace=replace)
     row = asdict(deleted) | {"configs": documents.topic(made)["configs"]}
-    shown = {each.key: row[each.key] for each in _SHAPE} | {"configs": row["configs"]}
+    shown = {column.key: row[column.key] for column in _SHAPE} | {"configs": row["configs"]}
     report = Report(
         document=shown,
         body=details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown),
@@ -211,8 +213,11 @@ async def _restore_segments(
             reasons=reasons,
             progress=as_bars(bars),
         )
-    rows = [asdict(each) | {"gaps": list(map(offsets_text, each.gaps))} for each in done.partitions]
-    errors = [f"not restored: {each}" for each in done.failures[:_MOST_FAILURES]]
+    rows = [
+        asdict(partition) | {"gaps": list(map(offsets_text, partition.gaps))}
+        for partition in done.partitions
+    ]
+    errors = [f"not restored: {failure}" for failure in done.failures[:_MOST_FAILURES]]
     report = Report(
         document={
             "topic": new_name,

@@ -93,13 +93,13 @@ async def create(
         plan = plan_credentials(name, stored, mechanisms, iterations, replace=replace)
         if not dry_run:
             await set_password(cluster, plan, password or read_password(None))
-    own = {each.mechanism for each in stored if each.user == name}
-    rows = [asdict(each) | {"replaces": each.mechanism in own} for each in plan]
+    own = {credential.mechanism for credential in stored if credential.user == name}
+    rows = [asdict(credential) | {"replaces": credential.mechanism in own} for credential in plan]
     columns = (*_COLUMNS, Column(key="replaces", header="REPLACES"))
-    kept = sorted(own.difference(each.mechanism for each in plan))
+    kept = sorted(own.difference(credential.mechanism for credential in plan))
     return with_notices(
         change_report("created", "credential", columns, rows, dry_run=dry_run),
-        [f"The user keeps its earlier password for {each}." for each in kept],
+        [f"The user keeps its earlier password for {credential}." for credential in kept],
     )
 
 
@@ -142,7 +142,7 @@ def _new_name(names: list[str]) -> str:
 
 
 def _mechanisms(given: list[str] | None) -> list[str]:
-    found = [each.upper() for each in given or ()]
+    found = [name.upper() for name in given or ()]
     if not SCRAM_HASHES.keys() >= set(found):
         raise UsageError(f"--mechanism must be {' or '.join(SCRAM_HASHES)}")
     return found

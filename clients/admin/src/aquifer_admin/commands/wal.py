@@ -87,8 +87,10 @@ async def wal(
     found = await read_inventory(session, limit)
     summary, pins = asdict(found.summary), list(map(asdict, found.pins))
     # The files of an epoch share one long `pinned_by`, which `asdict` would copy for each.
-    files = [{each.name: getattr(file, each.name) for each in fields(file)} for file in found.files]
-    epochs = [_epoch_document(each, found.now_ms) for each in found.epochs]
+    files = [
+        {field.name: getattr(file, field.name) for field in fields(file)} for file in found.files
+    ]
+    epochs = [_epoch_document(epoch, found.now_ms) for epoch in found.epochs]
     oldest_pins = sorted(pins, key=lambda pin: -pin["oldest_age_ms"])[: limit or None]
     parts = [
         details("WAL", _SUMMARY, summary),

@@ -107,9 +107,9 @@ async def why(
         body = stacked(body, advice)
     if conversion := await read_conversion(session.metadata, found):
         pending = [
-            asdict(each)
-            for each in conversion.pending
-            if None in (partition, each.partition) or partition == each.partition
+            asdict(pending)
+            for pending in conversion.pending
+            if None in (partition, pending.partition) or partition == pending.partition
         ]
         document["conversion"] = asdict(conversion) | {"pending": pending}
         title = (
@@ -118,15 +118,15 @@ async def why(
         body = stacked(body, table(title, _PENDING, pending))
     if is_coordinated(found.configs):
         document["wal_pins"] = [
-            {key: value for key, value in asdict(each).items() if key != "files"}
-            for each in await coordinated_pins(session, found.topic_id)
-            if partition in (None, each.partition)
+            {key: value for key, value in asdict(pin).items() if key != "files"}
+            for pin in await coordinated_pins(session, found.topic_id)
+            if partition in (None, pin.partition)
         ]
         body = stacked(body, table("Still in the WAL", _PIN, document["wal_pins"]))
     return Report(document=document, body=body)
 
 
 def _report(topic: str, explanations: Sequence[Explanation]) -> Report:
-    rows = [asdict(each) for each in explanations]
+    rows = [asdict(explanation) for explanation in explanations]
     document: Document = {"topic": topic, "explanations": rows}
     return Report(document=document, body=table(f"Explanations for {topic}", _EXPLANATION, rows))

@@ -145,29 +145,33 @@ class TopicExtents:
     @property
     def disk_bytes(self) -> int | None:
         """On all brokers."""
-        return _total(each.disk.size_bytes for each in self.partitions if each.disk)
+        return _total(partition.disk.size_bytes for partition in self.partitions if partition.disk)
 
     @property
     def wal_bytes(self) -> int | None:
         """Waiting in WAL files."""
-        return _total(each.wal.size_bytes for each in self.partitions if each.wal)
+        return _total(partition.wal.size_bytes for partition in self.partitions if partition.wal)
 
     @property
     def remote_bytes(self) -> int | None:
         """In finished segments."""
-        return _total(each.bucket.size_bytes for each in self.partitions if each.bucket)
+        return _total(
+            partition.bucket.size_bytes for partition in self.partitions if partition.bucket
+        )
 
     @property
     def remote_segments(self) -> int | None:
         """Finished segments."""
-        return _total(each.segments for each in self.partitions)
+        return _total(partition.segments for partition in self.partitions)
 
     @property
     def pending(self) -> Pending | None:
         """None unless it is diskless."""
         if self.kind not in (Kind.DISKLESS, Kind.COORDINATED):
             return None
-        total = Pending(*map(sum, zip(*(each.pending for each in self.partitions), strict=True)))
+        total = Pending(
+            *map(sum, zip(*(partition.pending for partition in self.partitions), strict=True))
+        )
         if self.retention.is_compacted:
             return total._replace(unmerged_segments=0)
         return total._replace(uncompacted_bytes=0)
@@ -214,11 +218,17 @@ async def read_extents(
     if snapshot is None:
         snapshot = await session.metadata.snapshot()
     topics = [each for each in snapshot.topics if topic in (None, each.name)]
-    holders = {each for known in topics for part in known.partitions for each in part.replicas}
+    holders = {
+        broker_id for known in topics for part in known.partitions for broker_id in part.replicas
+    }
     # Any live broker may have a copy of a coordinated partition.
-    asked = [each for each in snapshot.brokers if each.alive or each.broker_id in holders]
+    asked = [broker for broker in snapshot.brokers if broker.alive or broker.broker_id in holders]
     reports = asyncio.gather(
-        *(read_broker_usage(session, each, topic or "") for each in asked if topics and ask_brokers)
+        *(
+            read_broker_usage(session, broker, topic or "")
+            for broker in asked
+            if topics and ask_brokers
+        )
     )
     try:
         remote = await read_remote_usage(session, snapshot, topic or "")
@@ -245,9 +255,9 @@ def combine(
 ) -> Extents:
     """Joins the answers for some topics of a snapshot. Other topics with segments are Apache Kafka's."""
     by_topic: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
-    for each in remote:
-        where = each.partition
-        by_topic[where.topic_id][where.partition] = each
+    for row in remote:
+        where = row.partition
+        by_topic[where.topic_id][where.partition] = row
     logs: defaultdict[tuple[str, int], dict[int, LogUsage]] = defaultdict(dict)
     for broker in brokers:
         for key, log in broker.logs.items():
@@ -255,31 +265,34 @@ def combine(
     knows_segments = not uses_metadata_topic(snapshot)
     found = [
         _topic(
-            each, by_topic.pop(each.topic_id, {}) if knows_segments else None, logs, defaults or {}
+            topic,
+            by_topic.pop(topic.topic_id, {}) if knows_segments else None,
+            logs,
+            defaults or {},
         )
-        for each in topics
+        for topic in topics
     ]
-    ours, apache = {each.topic_id for each in snapshot.topics}, apache or Apache()
+    ours, apache = {topic.topic_id for topic in snapshot.topics}, apache or Apache()
     described = [
-        each for each in apache.topics if any(part.replicas for part in each.known.partitions)
+        topic for topic in apache.topics if any(part.replicas for part in topic.known.partitions)
     ]
     found += [_described_topic(each, by_topic.get(each.topic_id, {})) for each in described]
     ours |= {each.topic_id for each in described}
     found += [
         _kafka_topic(usages)
         for topic_id, usages in by_topic.items()
-        if topic_id not in ours and any(each.segments for each in usages.values())
+        if topic_id not in ours and any(usage.segments for usage in usages.values())
     ]
     notices = [
-        f"Broker {each.broker_id} is not counted: {each.problem}."
-        for each in brokers
-        if each.problem
+        f"Broker {broker.broker_id} is not counted: {broker.problem}."
+        for broker in brokers
+        if broker.problem
     ] + apache.notices
     return Extents(
-        topics=sorted(found, key=lambda each: (each.name, each.topic_id)),
+        topics=sorted(found, key=lambda topic: (topic.name, topic.topic_id)),
         snapshot=snapshot,
         apache=apache,
-        wal_limits=[each.wal_limits for each in brokers if each.wal_limits is not None],
+        wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
         notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
     )
 
@@ -301,13 +314,13 @@ def _topic(
     has_wal = may_have_placeholders(configs)
     partitions = [
         _partition(
-            each.partition,
-            each.leader,
-            None if remote is None else remote.get(each.partition, _NO_SEGMENTS),
-            logs.get((topic_id, each.partition), {}),
+            partition.partition,
+            partition.leader,
+            None if remote is None else remote.get(partition.partition, _NO_SEGMENTS),
+            logs.get((topic_id, partition.partition), {}),
             has_wal=has_wal,
         )
-        for each in sorted(known.partitions, key=lambda each: each.partition)
+        for partition in sorted(known.partitions, key=lambda partition: partition.partition)
     ]
     kind = kind_of(configs)
     return TopicExtents(
@@ -323,13 +336,13 @@ def _topic(
 def _described_topic(topic: ApacheTopic, remote: Mapping[int, RemoteUsage]) -> TopicExtents:
     partitions = [
         _partition(
-            each.where.partition,
-            each.leader,
-            remote.get(each.where.partition, _NO_SEGMENTS),
-            _usages(each),
+            log.where.partition,
+            log.leader,
+            remote.get(log.where.partition, _NO_SEGMENTS),
+            _usages(log),
             has_wal=False,
         )
-        for each in topic.logs
+        for log in topic.logs
     ]
     return TopicExtents(
         name=topic.name,
@@ -356,12 +369,14 @@ def _usages(log: ApacheLog) -> dict[int, LogUsage]:
         local_only_bytes=offsets.local_only_bytes if log.reported else size_bytes,
         growth=log.growth,
     )
-    return {key: LogUsage(disk_bytes=each) for key, each in log.sizes.items()} | {log.leader: led}
+    return {key: LogUsage(disk_bytes=size) for key, size in log.sizes.items()} | {log.leader: led}
 
 
 def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
     where = next(iter(remote.values())).partition
-    partitions = [_partition(each, -1, remote[each], {}, has_wal=False) for each in sorted(remote)]
+    partitions = [
+        _partition(number, -1, remote[number], {}, has_wal=False) for number in sorted(remote)
+    ]
     return TopicExtents(
         name=where.topic,
         topic_id=where.topic_id,
@@ -380,14 +395,14 @@ def _partition(
     *,
     has_wal: bool,
 ) -> PartitionExtents:
-    log = logs.get(leader) or max(logs.values(), key=lambda each: each.log_end_offset, default=None)
+    log = logs.get(leader) or max(logs.values(), key=lambda log: log.log_end_offset, default=None)
     bucket = remote and Extent(remote.start_offset, remote.end_offset, remote.size_bytes)
     start, end, retained_bytes = bucket or _EMPTY
     disk, wal, untiered_bytes = None, None if has_wal else _EMPTY, 0
     if log is not None:
         untiered_bytes = _untiered_bytes(log, end)
         start, end = log.log_start_offset, log.log_end_offset
-        disk_bytes = sum([each.disk_bytes for each in logs.values()])
+        disk_bytes = sum([log.disk_bytes for log in logs.values()])
         disk = Extent(log.local_log_start_offset, end, disk_bytes)
         used = log.wal
         wal = Extent(used.start_offset, used.end_offset, used.size_bytes) if has_wal else _EMPTY
@@ -409,7 +424,7 @@ def _partition(
         untiered_bytes,
         _growth(remote, log, end, untiered_bytes),
         log,
-        Pending._make(getattr(remote or _NO_SEGMENTS, each) for each in Pending._fields),
+        Pending._make(getattr(remote or _NO_SEGMENTS, field) for field in Pending._fields),
     )
 
 
@@ -435,5 +450,5 @@ def _growth(
 
 
 def _total(values: Iterable[int | None]) -> int | None:
-    known = [each for each in values if each is not None]
+    known = [value for value in values if value is not None]
     return sum(known) if known else None

@@ -112,7 +112,7 @@ class Costs:
     @property
     def estimated_topics(self) -> int:
         """How many topics the totals cover."""
-        return sum(each.estimate is not None for each in self.topics)
+        return sum(topic.estimate is not None for topic in self.topics)
 
     @property
     def omissions(self) -> list[str]:
@@ -120,7 +120,11 @@ class Costs:
         return [
             f"No estimate for {_listed(names)}: {reason.text}."
             for reason in NoEstimate
-            if (names := [each.extents.name for each in self.topics if each.no_estimate is reason])
+            if (
+                names := [
+                    topic.extents.name for topic in self.topics if topic.no_estimate is reason
+                ]
+            )
         ]
 
 
@@ -162,11 +166,11 @@ def estimate_costs(
             loads.append(cluster.load_of(topic, rate))
         elif only is None or topic.name in only:
             omitted.append(TopicCost(extents=topic, no_estimate=rate))
-    sharing = {kind: [each for each in loads if each.topic.kind is kind] for kind in _DISKLESS}
+    sharing = {kind: [load for load in loads if load.topic.kind is kind] for kind in _DISKLESS}
     writers = {kind: _WalWriters(cluster.limits, kind, sharing[kind]) for kind in _DISKLESS}
-    loads = [each for each in loads if only is None or each.topic.name in only]
-    estimates = [(each, cluster.estimate(each, writers)) for each in loads]
-    estimates.sort(key=lambda each: -each[1].current.total_cost)
+    loads = [load for load in loads if only is None or load.topic.name in only]
+    estimates = [(load, cluster.estimate(load, writers)) for load in loads]
+    estimates.sort(key=lambda pair: -pair[1].current.total_cost)
     joining = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
@@ -179,15 +183,16 @@ def estimate_costs(
     )
 
     def total(bills: Iterable[Bill]) -> float | None:
-        amount = sum(each.total_cost for each in bills)
+        amount = sum(bill.total_cost for bill in bills)
         return None if omitted and not amount else amount
 
     return Costs(
         prices=prices,
-        topics=[TopicCost(extents=load.topic, estimate=each) for load, each in estimates] + omitted,
+        topics=[TopicCost(extents=load.topic, estimate=estimate) for load, estimate in estimates]
+        + omitted,
         notices=extents.notices,
         assumed=_assumed_storage(loads) + cluster.assumed(loads) if loads else [],
-        total_cost=total(each.current for _, each in estimates),
+        total_cost=total(estimate.current for _, estimate in estimates),
         all_diskless_cost=total(all_diskless),
     )
 
@@ -198,13 +203,13 @@ class _WalWriters:
     def __init__(self, limits: WalLimits, kind: Kind, members: Sequence[_Load]) -> None:
         self._limits = limits
         self._kind = kind
-        self._members = {each.topic.topic_id for each in members}
+        self._members = {member.topic.topic_id for member in members}
         # Apache Kafka's topics share files only with each other.
         self._bytes_per_s = {False: 0.0, True: 0.0}
         self._batches_per_s = {False: 0.0, True: 0.0}
-        for each in members:
-            self._bytes_per_s[each.topic.is_apache_kafka] += each.rate.bytes_per_s
-            self._batches_per_s[each.topic.is_apache_kafka] += each.rate.batches_per_s
+        for member in members:
+            self._bytes_per_s[member.topic.is_apache_kafka] += member.rate.bytes_per_s
+            self._batches_per_s[member.topic.is_apache_kafka] += member.rate.batches_per_s
 
     def share_of(self, load: _Load) -> tuple[float, float]:
         """WAL files and writes of the journal's mirror per second, for a member or a topic that joins them."""
@@ -229,9 +234,9 @@ class _Brokers(NamedTuple):
 
     @classmethod
     def of(cls, brokers: Sequence[Broker]) -> "_Brokers":
-        live = [each for each in brokers if each.alive] or brokers
-        racks = {each.broker_id: each.rack for each in brokers}
-        return cls(racks, max(1, len(live)), len({each.rack for each in live if each.rack}))
+        live = [broker for broker in brokers if broker.alive] or brokers
+        racks = {broker.broker_id: broker.rack for broker in brokers}
+        return cls(racks, max(1, len(live)), len({broker.rack for broker in live if broker.rack}))
 
 
 _ASSUMED_BROKERS: Final = _Brokers({}, _USUAL_REPLICAS, _USUAL_REPLICAS)
@@ -287,12 +292,12 @@ class _Cluster:
         ]
         if zones is not None:
             texts.append(f"Replicas and clients are spread evenly over {zones} zone(s).")
-        elif any(not self._brokers(each.topic).zones for each in loads):
+        elif any(not self._brokers(load.topic).zones for load in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
-        if unasked := [each.topic for each in loads if not each.topic.has_settings]:
+        if unasked := [load.topic for load in loads if not load.topic.has_settings]:
             replicas = (
                 f"{_USUAL_REPLICAS} replicas"
-                if any(each.layout is None for each in unasked)
+                if any(load.layout is None for load in unasked)
                 else "replicas"
             )
             texts.append(
@@ -300,9 +305,9 @@ class _Cluster:
                 f" in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
                 " taken to be the age of their oldest segment, and at least 7d while they start at offset 0."
             )
-        if any(each.topic.remote_bytes is None for each in loads):
+        if any(load.topic.remote_bytes is None for load in loads):
             texts.append("Records in segments are taken to be as large as those on the brokers.")
-        if any((each.rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for each in loads):
+        if any((load.rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for load in loads):
             texts.append(
                 "Some write rates rest on less than an hour, because older records are deleted."
             )
@@ -323,14 +328,18 @@ class _Cluster:
             usual = min(_USUAL_REPLICAS, brokers.live)
             return usual, usual - math.ceil(usual / zones)
         replicas = crossings = 0
-        for each in layout.partitions:
-            count = len(each.replicas)
+        for partition in layout.partitions:
+            count = len(partition.replicas)
             replicas += count
             if self._assumptions.zones is not None or not topic.has_settings:
                 crossings += count - math.ceil(count / zones)
             elif count > 1:
-                home = brokers.racks.get(each.leader if each.leader >= 0 else each.replicas[0])
-                crossings += sum([brokers.racks.get(broker) != home for broker in each.replicas])
+                home = brokers.racks.get(
+                    partition.leader if partition.leader >= 0 else partition.replicas[0]
+                )
+                crossings += sum(
+                    [brokers.racks.get(broker) != home for broker in partition.replicas]
+                )
         partitions = max(1, len(layout.partitions))
         return replicas / partitions, crossings / partitions
 
@@ -377,11 +386,13 @@ def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
     """The topic's settings, with what a broker reports, or what Apache Kafka's segments suggest."""
     seen = {}
     if topic.known and (
-        log := next((each.log for each in topic.partitions if each.log is not None), None)
+        log := next(
+            (partition.log for partition in topic.partitions if partition.log is not None), None
+        )
     ):
         seen = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
     elif not topic.has_settings:
-        has_expired = any(each.start_offset for each in topic.partitions)
+        has_expired = any(partition.start_offset for partition in topic.partitions)
         least_ms = 0 if has_expired else topic.retention["retention.ms"]
         seen = {
             "segment.bytes": (topic.remote_bytes or 0) // (topic.remote_segments or 1)
@@ -396,7 +407,7 @@ def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
     """Bytes on disks and in the store. The topic's own kind is projected like the others."""
     rate, total = load.rate, load.settings.total
     if load.settings.is_compacted:
-        retained_bytes = sum(each.retained_bytes for each in rate.partitions)
+        retained_bytes = sum(partition.retained_bytes for partition in rate.partitions)
         if kind is Kind.COORDINATED:
             return projected_bytes(rate, segment), retained_bytes
         return retained_bytes * load.replicas, 0
@@ -415,16 +426,16 @@ def _assumed_storage(loads: Sequence[_Load]) -> list[str]:
         "Every cost is for a month at the write rate, once the topic has grown to its retention.ms or"
         " retention.bytes, or after one more year if that comes first."
     ]
-    if any(each.settings.can_be_tiered and each.topic.kind is not Kind.TIERED for each in loads):
+    if any(load.settings.can_be_tiered and load.topic.kind is not Kind.TIERED for load in loads):
         texts.append(
             "As an alternative, tiered means local.retention.ms=1h unless a local retention is set, and"
             " segment.ms of at most 1h. Tiering frees no disk without a local retention."
         )
-    if any(each.settings.can_be_tiered for each in loads):
+    if any(load.settings.can_be_tiered for load in loads):
         texts.append(
             "Diskless topics pay for diskless.segment.ms of cache, not for all of diskless.cache.bytes."
         )
-    if names := [each.topic.name for each in loads if each.settings.is_compacted]:
+    if names := [load.topic.name for load in loads if load.settings.is_compacted]:
         texts.append(
             f"Compacted topics ({_listed(names)}) are taken to stay at today's size."
             " Their write rate counts only the records that compaction has left."
@@ -441,7 +452,7 @@ def _segment_puts_per_s(rate: WriteRate, segment: Limit) -> float:
     """Segments roll by size or by age, and a copy takes the requests that docs/install/sizing.md lists."""
     if not rate.bytes_per_s:
         return 0
-    written = sum(each.bytes_per_s > 0 for each in rate.partitions)
+    written = sum(partition.bytes_per_s > 0 for partition in rate.partitions)
     by_age = min(written * 1000 / segment.age_ms, rate.batches_per_s)
     segments = max(rate.bytes_per_s / segment.size_bytes, by_age)
     size_bytes = rate.bytes_per_s / segments

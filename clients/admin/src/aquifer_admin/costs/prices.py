@@ -46,7 +46,7 @@ class Prices:
 
 
 DEFAULT_PRICES: Final = Prices()
-_KEYS: Final = tuple(each.name for each in fields(Prices))
+_KEYS: Final = tuple(field.name for field in fields(Prices))
 
 
 def load_prices(path: Path | None) -> Prices:
@@ -83,7 +83,7 @@ def _parse(data: bytes) -> dict[str, Any]:
 def _prices(given: dict[str, Any]) -> Prices:
     if not given:
         raise ValueError("it has no prices; `aquifer cost --print-prices` prints a table to edit")
-    prices = replace(DEFAULT_PRICES, **{key: _value(key, each) for key, each in given.items()})
+    prices = replace(DEFAULT_PRICES, **{key: _value(key, value) for key, value in given.items()})
     missing = [key for key in _KEYS if key not in given]
     if missing and prices.currency.upper() != DEFAULT_PRICES.currency:
         raise ValueError(f"the defaults are in USD, so also give {', '.join(missing)}")
@@ -97,7 +97,7 @@ def _value(key: str, value: Any) -> Any:
     shown = shortened(repr(value))
     if key == "currency":
         is_name = isinstance(value, str) and 0 < len(value.strip()) <= 8 and value.isprintable()
-        if not is_name or any(each in value for each in '"\\'):
+        if not is_name or any(character in value for character in '"\\'):
             raise ValueError(f'currency is {shown}; use a short name such as "EUR"')
         return value.strip()
     if type(value) not in (int, float) or not 0 <= value <= _HIGHEST_PRICE:

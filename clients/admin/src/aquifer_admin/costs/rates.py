@@ -52,22 +52,24 @@ def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
     if topic.disk_bytes is None and not topic.remote_bytes:
         return NoEstimate.NOT_REPORTED
     partitions, batches_per_s, longest_ms = [], 0.0, 0
-    for each in topic.partitions:
-        bytes_per_s, growth = 0.0, each.growth
+    for partition in topic.partitions:
+        bytes_per_s, growth = 0.0, partition.growth
         # Without a broker's report, a single segment does not show that nothing followed it.
-        if growth and (growth.size_bytes or each.log):
-            age_ms, needed_ms = now_ms - growth.since_ms, _needed_ms(each)
+        if growth and (growth.size_bytes or partition.log):
+            age_ms, needed_ms = now_ms - growth.since_ms, _needed_ms(partition)
             if age_ms >= needed_ms:
                 longest_ms = max(longest_ms, age_ms)
             window_s = max(age_ms, needed_ms) / 1000
             bytes_per_s = growth.size_bytes / window_s
-            batches = growth.records / max(1, each.log.records_per_batch if each.log else 1)
+            batches = growth.records / max(
+                1, partition.log.records_per_batch if partition.log else 1
+            )
             batches_per_s += batches / window_s
-        partitions.append(PartitionRate(bytes_per_s, each.retained_bytes))
-    if not longest_ms and any(each.retained_bytes for each in partitions):
+        partitions.append(PartitionRate(bytes_per_s, partition.retained_bytes))
+    if not longest_ms and any(partition.retained_bytes for partition in partitions):
         return NoEstimate.TOO_LITTLE_DATA
     return WriteRate(
-        bytes_per_s=sum(each.bytes_per_s for each in partitions),
+        bytes_per_s=sum(partition.bytes_per_s for partition in partitions),
         batches_per_s=batches_per_s,
         window_ms=longest_ms or None,
         partitions=partitions,

@@ -47,7 +47,7 @@ async def read_broker_usage(
         try:
             async with client.list_log_usage.open(topic=topic) as pages:
                 async for page in pages:
-                    found.logs |= {(each.topic_id, each.partition): each for each in page.logs}
+                    found.logs |= {(log.topic_id, log.partition): log for log in page.logs}
                     found.wal_limits = page.wal_limits if page.HasField("wal_limits") else None
         except AquiferError as error:
             problem = "upgrade it to this release" if is_unsupported(error) else error.message
@@ -58,7 +58,7 @@ async def read_broker_usage(
 def uses_metadata_topic(snapshot: cluster_pb2.ClusterSnapshot) -> bool:
     """Whether PostgreSQL lacks the segments of the broker nodes."""
     in_postgresql = (TopicState.RETIRED, TopicState.EXPORTING)
-    states = (each.configs.get(STATE_CONFIG, TopicState.RETIRED) for each in snapshot.topics)
+    states = (topic.configs.get(STATE_CONFIG, TopicState.RETIRED) for topic in snapshot.topics)
     return any(state not in in_postgresql for state in states)
 
 
@@ -68,7 +68,7 @@ async def read_remote_usage(
     """The segment totals of all topics with a name (empty: any), in any cluster."""
     try:
         async with session.metadata.list_remote_usage.open(topic=topic) as pages:
-            return [each async for page in pages for each in page.partitions]
+            return [partition async for page in pages for partition in page.partitions]
     except AquiferError as error:
         if not is_unsupported(error):
             raise
@@ -79,28 +79,28 @@ async def _add_up_listings(
     metadata: Metadata, snapshot: cluster_pb2.ClusterSnapshot, topic: str
 ) -> list[store_pb2.RemoteUsage]:
     """For a metadata service of an earlier release."""
-    ours = {each.topic_id for each in snapshot.topics}
+    ours = {topic.topic_id for topic in snapshot.topics}
     remote = await read_remote_partitions(metadata, topic)
-    partitions = [each.partition for each in remote if each.partition.topic_id not in ours]
+    partitions = [row.partition for row in remote if row.partition.topic_id not in ours]
     if not uses_metadata_topic(snapshot):
         topics = (each for each in snapshot.topics if topic in ("", each.name))
-        partitions += [where for each in topics for where in partitions_of(each)]
+        partitions += [where for topic in topics for where in partitions_of(topic)]
     return list(map(_total, partitions, await read_segments_of_all(metadata, partitions)))
 
 
 def _total(
     where: partition_pb2.TopicIdPartition, listing: Sequence[segment_pb2.RemoteLogSegmentMetadata]
 ) -> store_pb2.RemoteUsage:
-    finished = [each for each in listing if each.state == _FINISHED]
+    finished = [segment for segment in listing if segment.state == _FINISHED]
     if not finished:
         return store_pb2.RemoteUsage(partition=where)
     first = finished[0]
     return store_pb2.RemoteUsage(
         partition=where,
         segments=len(finished),
-        size_bytes=sum(each.segment_size_bytes for each in finished),
+        size_bytes=sum(segment.segment_size_bytes for segment in finished),
         start_offset=first.start_offset,
-        end_offset=max(each.end_offset for each in finished) + 1,
+        end_offset=max(segment.end_offset for segment in finished) + 1,
         first_size_bytes=first.segment_size_bytes,
         first_end_offset=first.end_offset + 1,
         first_timestamp_ms=(

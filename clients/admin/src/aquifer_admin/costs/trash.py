@@ -32,8 +32,12 @@ async def read_trash_costs(
     segments: Counter[str] = Counter()
     sizes: Counter[str] = Counter()
     for name, count, size_bytes in (
-        *((each.topic, each.segments, each.size_bytes) for each in trash.topics),
-        *((each.topic, each.segments, each.stored_bytes) for each in trash.segments if each.is_own),
+        *((topic.topic, topic.segments, topic.size_bytes) for topic in trash.topics),
+        *(
+            (segment.topic, segment.segments, segment.stored_bytes)
+            for segment in trash.segments
+            if segment.is_own
+        ),
     ):
         segments[name] += count
         sizes[name] += size_bytes

@@ -38,13 +38,13 @@ def apache_findings(view: Apache, nodes: pb.ClusterSnapshot) -> Iterator[Finding
             "Apache Kafka", f"the cluster at --bootstrap: {view.problem.message}", ""
         )
         # The option may be meant for the broker nodes, which are checked without it.
-        is_needed = any(each.reports for each in view.clusters) or not has_broker_nodes(nodes)
+        is_needed = any(cluster.reports for cluster in view.clusters) or not has_broker_nodes(nodes)
         yield finding if is_needed else replace(finding, severity=Severity.WARNING)
     for cluster in view.clusters:
         yield from _broker_findings(cluster)
         yield from _topic_findings(cluster)
         if cluster.is_asked:
-            described = (each.known for each in cluster.topics if each.settings is not None)
+            described = (topic.known for topic in cluster.topics if topic.settings is not None)
             yield from replica_findings(unhealthy_partitions(pb.ClusterSnapshot(topics=described)))
 
 
@@ -61,11 +61,11 @@ async def audit_apache(
         return Audit()
     pages = await session.metadata.list_stored_offsets.within(_LISTING_S)(topic=topic or "")
     stored = {
-        (each.topic_id_partition.topic_id, each.topic_id_partition.partition): each
+        (partition.topic_id_partition.topic_id, partition.topic_id_partition.partition): partition
         for page in pages
-        for each in page.partitions
+        for partition in page.partitions
     }
-    holes = {key: _holes(*each, stored.get(key, StoredOffsets())) for key, each in logs.items()}
+    holes = {key: _holes(*pair, stored.get(key, StoredOffsets())) for key, pair in logs.items()}
     if any(holes.values()) and view.asked:
         # Retention may have moved a log start since.
         for key, (_, log) in _audited(await read_apache(session, nodes, topic)).items():
@@ -104,7 +104,7 @@ def _holes(is_asked: bool, log: ApacheLog, stored: StoredOffsets) -> list[range]
 
 
 def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
-    by_id = {each.report.broker_id: each for each in cluster.reports}
+    by_id = {broker.report.broker_id: broker for broker in cluster.reports}
     for broker in cluster.brokers:
         name = reports.broker_name(cluster.cluster_id, broker.broker_id)
         reported = by_id.get(broker.broker_id)
@@ -138,27 +138,27 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
 
 
 def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
-    if paused := [each for each in cluster.topics if each.is_copy_disabled]:
+    if paused := [topic for topic in cluster.topics if topic.is_copy_disabled]:
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
             f"copying is off for {counted(len(paused), 'topic')} of Apache Kafka, such as {paused[0].name}",
             "their local logs grow until you set remote.log.copy.disable=false with kafka-configs.sh",
-            _names([log for each in paused for log in each.logs]),
+            _names([log for topic in paused for log in topic.logs]),
         )
-    for each in cluster.topics:
-        if each.is_left:
-            options = f"--topic-id={shell_word(each.topic_id)} --heal --bootstrap HOST:PORT"
-            cause = f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {each.name}, but it still has segments"
+    for topic in cluster.topics:
+        if topic.is_left:
+            options = f"--topic-id={shell_word(topic.topic_id)} --heal --bootstrap HOST:PORT"
+            cause = f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, but it still has segments"
             when = ""
-            if each.is_restored:
-                cause = f"topic {each.name} was restored from the trash for read replicas, and its segments never expire"
+            if topic.is_restored:
+                cause = f"topic {topic.name} was restored from the trash for read replicas, and its segments never expire"
                 when = "once they are read, "
             yield FindingCode.SEGMENTS_LEFT.found(
-                each.name,
+                topic.name,
                 cause,
-                f"{when}delete them with `aquifer scrub {shell_arguments(each.name, options=options)}`",
+                f"{when}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
             )
 
 
 def _names(logs: Sequence[ApacheLog]) -> Iterator[tuple[str, int]]:
-    return ((each.where.topic, each.where.partition) for each in logs)
+    return ((log.where.topic, log.where.partition) for log in logs)

@@ -32,7 +32,9 @@ class Audit:
 
 def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
     """The two audits of a deployment as one."""
-    counts = [each.partitions for each in (of_nodes, of_kafka) if each.partitions is not None]
+    counts = [
+        summary.partitions for summary in (of_nodes, of_kafka) if summary.partitions is not None
+    ]
     return replace(
         of_nodes,
         findings=[*of_nodes.findings, *of_kafka.findings],
@@ -77,12 +79,12 @@ async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
                 "metadata", "audit: offsets are not checked", "upgrade the metadata service"
             )
         ]
-    for each in (stored for page in pages for stored in page.partitions):
-        where = tip_from_pb(each.topic_id_partition)
+    for partition in (stored for page in pages for stored in page.partitions):
+        where = tip_from_pb(partition.topic_id_partition)
         result = audit_offsets(
-            evidence_from_pb(each, None, gaps.get((str(where.topic_id), where.partition), ()))
+            evidence_from_pb(partition, None, gaps.get((str(where.topic_id), where.partition), ()))
         )
-        if each.HasField("released_offset"):
+        if partition.HasField("released_offset"):
             found += result.findings(where)
         elif result.lost:
             finding = FindingCode.OFFSETS_MISSING.found_in(

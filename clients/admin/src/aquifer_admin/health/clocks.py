@@ -17,7 +17,7 @@ _REMEDY = "synchronize the clocks"
 
 async def clock_findings(session: Session, serving: set[str]) -> list[Finding]:
     """One for each process whose clock is off. `serving` has the addresses worth asking."""
-    replicas = [each for each in session.metadata_replicas if each.address in serving]
+    replicas = [replica for replica in session.metadata_replicas if replica.address in serving]
     lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
     return list(dict.fromkeys(lines))
 
@@ -30,7 +30,7 @@ def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[Find
     if is_database_off:
         lines.append(_line("PostgreSQL", database_skew_ms, f"metadata at {address}"))
     reference = "the metadata service" if is_database_off and database_skew_ms > 0 else "PostgreSQL"
-    return lines + [_line(each.process, each.skew_ms, reference) for each in clocks.skews]
+    return lines + [_line(skew.process, skew.skew_ms, reference) for skew in clocks.skews]
 
 
 async def _errors(metadata: Metadata) -> list[Finding]:

@@ -59,7 +59,7 @@ async def coordinator_status(
 ) -> CoordinatorStatus:
     """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
-    if any(is_coordinated(each.configs) for each in snapshot.topics):
+    if any(is_coordinated(topic.configs) for topic in snapshot.topics):
         try:
             await _check(session, found)
         except AquiferError as error:
@@ -80,8 +80,8 @@ async def _check(session: Session, found: CoordinatorStatus) -> None:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     if (shards := await read_shards(session)) is None:
         return
-    found.shards = [_shard(shards, each, mirrored) for each in shards.shards]
-    owners = {each.address for each in shards.shards if each.owner and each.address}
+    found.shards = [_shard(shards, shard, mirrored) for shard in shards.shards]
+    owners = {shard.address for shard in shards.shards if shard.owner and shard.address}
     addresses = sorted(owners.union(described.addresses))
     states = await in_parallel(probe(session.broker(address)) for address in addresses)
     found.coordinators = [

@@ -28,7 +28,9 @@ async def database_findings(
     recovery = await session.metadata.recovery_state()
     described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
-    found = [outdated(f"database: {each.error}", "") for each in described if each.error]
+    found = [
+        outdated(f"database: {database.error}", "") for database in described if database.error
+    ]
     if recovery is not None and recovery.outdated and not found:  # an older metadata service
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
@@ -42,8 +44,8 @@ async def database_findings(
         found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
     found += [
         FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
-        for each in described
-        for warning in each.warnings
+        for database in described
+        for warning in database.warnings
     ]
     return [*found, *_of_topics(snapshot)]
 
@@ -55,7 +57,7 @@ def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
             f"retention of {counted(count, 'topic')} is paused after a recovery",
             "review it with `aquifer metadata confirm`, then add `--apply`",
         )
-    for name in (each.name for each in snapshot.topics if each.name in INTERNAL_TOPICS):
+    for name in (topic.name for topic in snapshot.topics if topic.name in INTERNAL_TOPICS):
         yield FindingCode.TOPIC_OBSOLETE.found(
             name,
             f"an earlier release created the topic {name}. It is always empty, so tools that read it see nothing and get no error.",

@@ -18,12 +18,12 @@ async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]
     Raises:
         AquiferError: the metadata service failed.
     """
-    topics = {each.topic_id: each for each in view.topics if each.is_tiered}
-    limits = {key: each.settings.total for key, each in topics.items() if each.settings}
+    topics = {topic.topic_id: topic for topic in view.topics if topic.is_tiered}
+    limits = {key: topic.settings.total for key, topic in topics.items() if topic.settings}
     retention_ms = {
-        key: int(each.age_ms) if math.isfinite(each.age_ms) else -1
-        for key, each in limits.items()
-        if math.isinf(each.size_bytes)
+        key: int(limit.age_ms) if math.isfinite(limit.age_ms) else -1
+        for key, limit in limits.items()
+        if math.isinf(limit.size_bytes)
     }
     if not retention_ms:
         return []
@@ -35,23 +35,26 @@ async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]
         raise
     starts = {
         (key, log.where.partition): log.offsets.log_start_offset
-        for key in {each.topic_id for each in deletions}
+        for key in {deletion.topic_id for deletion in deletions}
         for log in topics[key].logs
         if log.offsets
     }
     findings = []
-    for each in deletions:
-        name, start = topics[each.topic_id].name, starts.get((each.topic_id, each.partition), 0)
+    for deletion in deletions:
+        name, start = (
+            topics[deletion.topic_id].name,
+            starts.get((deletion.topic_id, deletion.partition), 0),
+        )
         # Later offsets are in other segments, or the audit reports them as missing.
-        if gone := range(each.start_offset, min(each.end_offset, start)):
+        if gone := range(deletion.start_offset, min(deletion.end_offset, start)):
             findings.append(
                 FindingCode.SEGMENTS_DELETED_EARLY.found(
-                    f"{name}-{each.partition}",
-                    f"Apache Kafka has deleted offsets {offsets_text(gone)} of {name}-{each.partition},"
-                    f" although the topic's retention is {limits[each.topic_id].text}",
+                    f"{name}-{deletion.partition}",
+                    f"Apache Kafka has deleted offsets {offsets_text(gone)} of {name}-{deletion.partition},"
+                    f" although the topic's retention is {limits[deletion.topic_id].text}",
                     "unless DeleteRecords or an earlier setting was meant to do that,"
                     f" look for their segments in the trash with `aquifer trash list {shell_arguments(name)}`",
-                    [(name, each.partition)],
+                    [(name, deletion.partition)],
                 )
             )
     return findings

@@ -99,11 +99,13 @@ async def check_kafka(session: Session) -> Checked:
     if (cluster := view.asked) is None:
         assert view.problem is not None
         raise view.problem
-    configs = {key: each for key, each in answers.items() if not isinstance(each, AquiferError)}
+    configs = {
+        key: answer for key, answer in answers.items() if not isinstance(answer, AquiferError)
+    }
     findings = [
-        FindingCode.CHECK_FAILED.found(f"broker {key}", each.message, "")
-        for key, each in answers.items()
-        if isinstance(each, AquiferError)
+        FindingCode.CHECK_FAILED.found(f"broker {key}", answer.message, "")
+        for key, answer in answers.items()
+        if isinstance(answer, AquiferError)
     ]
     findings += broker_findings(cluster, configs)
     max_segment_bytes = None
@@ -116,10 +118,8 @@ async def check_kafka(session: Session) -> Checked:
         findings.append(failed_check("storage", Role.STORAGE, error))
     findings += topic_findings(cluster.topics, max_segment_bytes)
     findings += await _unreadable_segments(session, cluster)
-    rows = (state_of(*each) for each in tiered_logs(Apache(clusters=[cluster])))
-    findings += tiering_findings(
-        [each for each in rows if each.failing_task and not each.state.paused]
-    )
+    rows = (state_of(*partition) for partition in tiered_logs(Apache(clusters=[cluster])))
+    findings += tiering_findings([row for row in rows if row.failing_task and not row.state.paused])
     return Checked(cluster=cluster, findings=errors_first(findings))
 
 
@@ -127,8 +127,10 @@ def broker_findings(
     cluster: ApacheCluster, configs: Mapping[int, Mapping[str, str]]
 ) -> Iterator[Finding]:
     """One for each problem, with all brokers that have it."""
-    reporting = {each.report.broker_id for each in cluster.reports if reports.is_reporting(each)}
-    tiers = any(each.is_tiered for each in cluster.topics)
+    reporting = {
+        broker.report.broker_id for broker in cluster.reports if reports.is_reporting(broker)
+    }
+    tiers = any(topic.is_tiered for topic in cluster.topics)
     brokers = defaultdict(list)
     for broker_id, own in sorted(configs.items()):
         for problem in _problems(own, tiers=tiers, is_reporting=broker_id in reporting):
@@ -137,7 +139,7 @@ def broker_findings(
         cause = f"broker{'s' * (len(ids) > 1)} {', '.join(ids)}: {problem.cause}"
         found = problem.code.found(problem.key, cause, problem.remedy)
         yield replace(found, severity=problem.severity)
-    if down := [str(each.broker_id) for each in cluster.brokers if not each.alive]:
+    if down := [str(broker.broker_id) for broker in cluster.brokers if not broker.alive]:
         cause = f"the settings of broker {', '.join(down)} are not checked"
         yield FindingCode.CHECK_SKIPPED.found("brokers", cause, "start it, and repeat")
 
@@ -146,7 +148,7 @@ def topic_findings(
     topics: Sequence[ApacheTopic], max_segment_bytes: int | None
 ) -> Iterator[Finding]:
     """Settings under which a tiered topic is not copied, or frees no disk."""
-    if not any(each.is_tiered and not each.is_gone for each in topics):
+    if not any(topic.is_tiered and not topic.is_gone for topic in topics):
         command = kafka_configs_command(
             "TOPIC", {"remote.storage.enable": True, "local.retention.ms": 3_600_000}
         )
@@ -207,19 +209,19 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
     """Segments of a previous plugin, on brokers that no longer have it."""
     unable = {
         topic.topic_id
-        for each in cluster.reports
-        if reports.is_reporting(each) and each.report.reads_only_own_segments
-        for topic in each.report.topics
+        for broker in cluster.reports
+        if reports.is_reporting(broker) and broker.report.reads_only_own_segments
+        for topic in broker.report.topics
     }
     stored = await read_kafka_topics(session.metadata, with_counts=True) if unable else ()
     return [
         FindingCode.KAFKA_SETTING.found(
-            each.name,
-            f"topic {each.name} has {counted(each.other_plugin_segments, 'segment')} of another storage plugin, which its brokers cannot read",
+            topic.name,
+            f"topic {topic.name} has {counted(topic.other_plugin_segments, 'segment')} of another storage plugin, which its brokers cannot read",
             "add `rsm.config.aquifer.previous.class.name=CLASS` and `rsm.config.aquifer.previous.class.path=PATH` to server.properties",
         )
-        for each in stored
-        if each.other_plugin_segments and each.topic_id in unable
+        for topic in stored
+        if topic.other_plugin_segments and topic.topic_id in unable
     ]
 
 

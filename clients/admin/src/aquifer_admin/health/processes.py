@@ -176,49 +176,49 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
 def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
     """The same rows for a deployment that has no broker nodes. Apache Kafka does a manager's work itself."""
     return [
-        replace(each, state=State.NOT_NEEDED, error=None)
-        if each.role is Role.MANAGER and not each.is_serving
-        else each
-        for each in rows
+        replace(row, state=State.NOT_NEEDED, error=None)
+        if row.role is Role.MANAGER and not row.is_serving
+        else row
+        for row in rows
     ]
 
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
     """One for each replica that is down or refuses its store."""
-    serving = {each.role for each in rows if each.is_serving}
-    for each in rows:
-        role, address = each.role, each.address
+    serving = {row.role for row in rows if row.is_serving}
+    for row in rows:
+        role, address = row.role, row.address
         subject, name = f"{role} at {address}", f"the {role} service at {address}"
-        if each.state not in (State.SERVING, State.NOT_NEEDED):
+        if row.state not in (State.SERVING, State.NOT_NEEDED):
             effect = "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
             yield FindingCode.SERVICE_DOWN.found(
                 subject,
-                f"{name} is down: {each.error or each.state}",
+                f"{name} is down: {row.error or row.state}",
                 f"{effect}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{role.option}`",
             )
-        elif each.error:
+        elif row.error:
             yield FindingCode.STORE_REFUSED.found(
-                subject, f"{name} reports an error: {each.error}", ""
+                subject, f"{name} reports an error: {row.error}", ""
             )
 
 
 def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
     """One for each broker that is down or does not answer."""
-    for each in rows:
-        number = each.broker_id
+    for row in rows:
+        number = row.broker_id
         name = f"broker {number}"
-        if not each.alive:
+        if not row.alive:
             remedy = (
                 f"start it. If it is gone for good, run `aquifer brokers drain {number} --apply`"
                 f" and then `aquifer brokers remove {number}`"
             )
-            if each.stateless:
+            if row.stateless:
                 remedy = "start any broker in its place; a stateless broker's id never returns"
             yield FindingCode.BROKER_DOWN.found(name, f"{name} is down", remedy)
-        elif not each.kafka_reachable or each.log_service_state not in (None, State.SERVING):
+        elif not row.kafka_reachable or row.log_service_state not in (None, State.SERVING):
             yield FindingCode.BROKER_DOWN.found(
                 name,
-                f"{name} does not answer: {each.error or 'not serving'}",
+                f"{name} does not answer: {row.error or 'not serving'}",
                 "check its log, and that its advertised addresses can be reached from here",
             )
 

@@ -20,9 +20,9 @@ _CAP: Final = "diskless.wal.max.puts.per.second"
 async def producer_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
     """One for each producer and broker."""
     found = await in_parallel(
-        _warnings(session, each.broker_id, each.log_service_address)
-        for each in brokers
-        if each.log_service_address and each.log_service_state is State.SERVING
+        _warnings(session, broker.broker_id, broker.log_service_address)
+        for broker in brokers
+        if broker.log_service_address and broker.log_service_state is State.SERVING
     )
     lines = [line for lines in found for line in lines]
     if (more := len(lines) - _MAX_LINES) > 0:
@@ -70,4 +70,4 @@ async def _warnings(session: Session, broker_id: int, address: str) -> list[Find
             if is_unsupported(error)
             else [FindingCode.CHECK_SKIPPED.found(f"broker {broker_id}", cause, "")]
         )
-    return [describe_producer(each, broker_id) for each in response.producers]
+    return [describe_producer(producer, broker_id) for producer in response.producers]

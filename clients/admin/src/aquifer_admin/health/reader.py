@@ -111,7 +111,7 @@ async def read_health(session: Session) -> Health:
         health.services = without_nodes(services)
         health.findings = list(service_findings(health.services))
     health.findings += of_database
-    is_trusted = not any(each.is_error for each in of_database)
+    is_trusted = not any(finding.is_error for finding in of_database)
 
     async def audit_nodes() -> Audit:
         # The manager is refused by a database that needs a rebuild.
@@ -152,11 +152,11 @@ async def _of_replica(
     session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health, replica: ReplicaState
 ) -> Health:
     """It has only a metadata service and brokers; they check the source's services."""
-    health.services = [each for each in health.services if each.role is Role.METADATA]
-    health.brokers = await in_parallel(broker_row(session, each) for each in snapshot.brokers)
+    health.services = [service for service in health.services if service.role is Role.METADATA]
+    health.brokers = await in_parallel(broker_row(session, broker) for broker in snapshot.brokers)
     health.unhealthy = unhealthy_partitions(snapshot)
     health.partitions = _totals(snapshot, Apache())
-    serving = {each.address for each in health.services if each.is_serving}
+    serving = {service.address for service in health.services if service.is_serving}
     health.findings = errors_first(
         [
             *service_findings(health.services),
@@ -188,8 +188,8 @@ async def _observe(
     session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health
 ) -> Listing | None:
     """Of the broker nodes. Returns the managers' partitions, unless they cannot be asked."""
-    serving = {each.address for each in health.services if each.is_serving}
-    has_managers = all(each.state is not State.NOT_NEEDED for each in health.services)
+    serving = {service.address for service in health.services if service.is_serving}
+    has_managers = all(service.state is not State.NOT_NEEDED for service in health.services)
     with despite_outdated_database():
         (
             brokers,
@@ -199,7 +199,7 @@ async def _observe(
             health.moves,
             wal,
         ) = await asyncio.gather(
-            in_parallel(broker_row(session, each) for each in snapshot.brokers),
+            in_parallel(broker_row(session, broker) for broker in snapshot.brokers),
             clock_findings(session, serving),
             _tiering(session, has_managers=has_managers),
             coordinator_status(session, snapshot),
@@ -246,15 +246,17 @@ async def _tiering(
 
 
 def _totals(snapshot: cluster_pb2.ClusterSnapshot, apache: Apache) -> PartitionTotals:
-    of_kafka = [each for each in apache.topics if each.cluster_id and not each.is_gone]
-    replicated = [each for topic in snapshot.topics for each in topic.partitions]
+    of_kafka = [topic for topic in apache.topics if topic.cluster_id and not topic.is_gone]
+    replicated = [partition for topic in snapshot.topics for partition in topic.partitions]
     # Without Kafka's answer, the in-sync replicas are unknown.
-    replicated += [each for topic in of_kafka if topic.settings for each in topic.known.partitions]
-    logs = [each for topic in of_kafka for each in topic.logs]
+    replicated += [
+        partition for topic in of_kafka if topic.settings for partition in topic.known.partitions
+    ]
+    logs = [log for topic in of_kafka for log in topic.logs]
     return PartitionTotals(
         topics=len(snapshot.topics) + len(of_kafka),
         expiration_paused_topics=sum(map(is_expiration_paused, snapshot.topics)),
-        partitions=sum(len(each.partitions) for each in snapshot.topics) + len(logs),
-        leaderless_partitions=count_leaderless(snapshot) + sum(each.leader < 0 for each in logs),
+        partitions=sum(len(topic.partitions) for topic in snapshot.topics) + len(logs),
+        leaderless_partitions=count_leaderless(snapshot) + sum(log.leader < 0 for log in logs),
         under_replicated_partitions=sum(map(is_under_replicated, replicated)),
     )

@@ -47,17 +47,19 @@ def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[UnhealthyPartitio
     rows = [
         UnhealthyPartition(
             topic=topic.name,
-            partition=each.partition,
-            state=_state(each, able),
+            partition=partition.partition,
+            state=_state(partition, able),
             coordinated=is_coordinated(topic.configs),
-            replicas=list(each.replicas),
-            isr=list(each.isr),
-            waiting_for=[each.leader] if _is_recovering(each, able) else _waiting_for(topic, each),
-            failed_disks=list(each.offline_replicas),
+            replicas=list(partition.replicas),
+            isr=list(partition.isr),
+            waiting_for=[partition.leader]
+            if _is_recovering(partition, able)
+            else _waiting_for(topic, partition),
+            failed_disks=list(partition.offline_replicas),
         )
         for topic in snapshot.topics
-        for each in topic.partitions
-        if each.leader < 0 or _is_recovering(each, able) or is_under_replicated(each)
+        for partition in topic.partitions
+        if partition.leader < 0 or _is_recovering(partition, able) or is_under_replicated(partition)
     ]
     return sorted(rows, key=lambda row: row.state is PartitionCondition.UNDER_REPLICATED)
 
@@ -65,8 +67,8 @@ def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[UnhealthyPartitio
 def count_leaderless(snapshot: pb.ClusterSnapshot) -> int:
     """Partitions without a leader, or whose leader serves nothing because it is recovering."""
     able = _able_to_recover(snapshot)
-    partitions = (each for topic in snapshot.topics for each in topic.partitions)
-    return sum(each.leader < 0 or _is_recovering(each, able) for each in partitions)
+    partitions = (partition for topic in snapshot.topics for partition in topic.partitions)
+    return sum(partition.leader < 0 or _is_recovering(partition, able) for partition in partitions)
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
@@ -98,9 +100,9 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
 
 def withdrawal_findings(snapshot: pb.ClusterSnapshot) -> Iterator[Finding]:
     """One for each running broker that has left its diskless partitions to others."""
-    for each in snapshot.brokers:
-        if each.alive and WITHDRAWN_FEATURE in each.features:
-            name = f"broker {each.broker_id}"
+    for broker in snapshot.brokers:
+        if broker.alive and WITHDRAWN_FEATURE in broker.features:
+            name = f"broker {broker.broker_id}"
             yield FindingCode.BROKER_WITHDRAWN.found(
                 name,
                 f"{name} cannot serve diskless topics, and has left them to other brokers",
@@ -110,18 +112,22 @@ def withdrawal_findings(snapshot: pb.ClusterSnapshot) -> Iterator[Finding]:
 
 def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
     """One if any is blocked."""
-    if blocked := [each for each in moves if each.blocked_by]:
+    if blocked := [move for move in moves if move.blocked_by]:
         yield FindingCode.MOVE_BLOCKED.found(
             "moves",
             f"{counted(len(blocked), 'move')} cannot finish: {blocked[0].blocked_by}",
             "start the broker, or plan again with `aquifer rebalance`",
-            ((each.topic, each.partition) for each in blocked),
+            ((move.topic, move.partition) for move in blocked),
         )
 
 
 def _able_to_recover(snapshot: pb.ClusterSnapshot) -> set[int]:
     """Brokers of older releases lead without a recovery."""
-    return {each.broker_id for each in snapshot.brokers if LEADER_RECOVERY_FEATURE in each.features}
+    return {
+        broker.broker_id
+        for broker in snapshot.brokers
+        if LEADER_RECOVERY_FEATURE in broker.features
+    }
 
 
 def _is_recovering(partition: pb.Partition, able: set[int]) -> bool:
@@ -140,7 +146,11 @@ def _waiting_for(topic: pb.Topic, partition: pb.Partition) -> list[int]:
     if is_coordinated(topic.configs):
         return []
     if partition.leader >= 0:
-        return [each for each in partition.replicas if each not in partition.isr]
-    unreported = [each for each in partition.replicas if each not in partition.log_ends]
-    possibly_complete = [each for each in unreported if each in partition.last_known_isr]
+        return [broker_id for broker_id in partition.replicas if broker_id not in partition.isr]
+    unreported = [
+        broker_id for broker_id in partition.replicas if broker_id not in partition.log_ends
+    ]
+    possibly_complete = [
+        broker_id for broker_id in unreported if broker_id in partition.last_known_isr
+    ]
     return list(partition.isr) or possibly_complete or unreported

@@ -15,11 +15,11 @@ from aquifer_admin.services.peer import is_unsupported
 async def sign_in_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
     """Of the serving brokers. One that lacks the RPC has no identity provider."""
     found = await in_parallel(
-        _ask(session, each.broker_id, each.log_service_address)
-        for each in brokers
-        if each.log_service_address and each.log_service_state is State.SERVING
+        _ask(session, broker.broker_id, broker.log_service_address)
+        for broker in brokers
+        if broker.log_service_address and broker.log_service_state is State.SERVING
     )
-    return [each for of_broker in found for each in of_broker]
+    return [finding for of_broker in found for finding in of_broker]
 
 
 async def _ask(session: Session, broker_id: int, address: str) -> list[Finding]:

@@ -43,17 +43,19 @@ def tiering_totals(listing: Listing) -> TieringTotals:
     states = [row.state for row in listing.rows]
     return TieringTotals(
         managed_partitions=listing.total,
-        paused_partitions=sum(each.paused for each in states),
+        paused_partitions=sum(state.paused for state in states),
         failing_partitions=sum(row.failing_task is not None for row in listing.rows),
-        copy_lag_bytes=sum(each.copy_lag_bytes for each in states),
-        copy_lag_segments=sum(each.copy_lag_segments for each in states),
-        copy_lag_ms=max((each.copy_lag_ms for each in states), default=0),
+        copy_lag_bytes=sum(state.copy_lag_bytes for state in states),
+        copy_lag_segments=sum(state.copy_lag_segments for state in states),
+        copy_lag_ms=max((state.copy_lag_ms for state in states), default=0),
     )
 
 
 def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding]:
     """One each for partitions that fail, cannot be rewritten, are paused and are overdue."""
-    failures = {each.name: task for each in partitions if (task := each.failing_task)}
+    failures = {
+        partition.name: task for partition in partitions if (task := partition.failing_task)
+    }
     if stuck := {name: task for name, task in failures.items() if task.type == TASK_TYPE_REWRITE}:
         (topic, _), first = next(iter(stuck.items()))
         yield FindingCode.REWRITE_STUCK.found(
@@ -70,10 +72,10 @@ def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding
             f"it is retried, and records stay on the brokers. Ask `aquifer why {shell_arguments(topic)}`, or run `aquifer store check`",
             failures,
         )
-    if paused := [each for each in partitions if each.state.paused]:
-        names = [each.name for each in paused]
+    if paused := [partition for partition in partitions if partition.state.paused]:
+        names = [partition.name for partition in paused]
         # Resuming a topic does not end the pause of one of its partitions.
-        is_own = any(each.HasField("partition") for each in paused[0].state.pauses)
+        is_own = any(pause.HasField("partition") for pause in paused[0].state.pauses)
         target = shell_arguments(*(names[0] if is_own else names[0][:1]))
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
@@ -81,10 +83,12 @@ def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding
             f"their local logs grow until you run `aquifer partitions resume {target}`",
             names,
         )
-    if names := [each.name for each in partitions if each.state.copy_lag_ms > _OVERDUE_MS]:
+    if names := [
+        partition.name for partition in partitions if partition.state.copy_lag_ms > _OVERDUE_MS
+    ]:
         yield FindingCode.TIERING_OVERDUE.found(
             "tiering",
-            f"records that are {as_duration(max(each.state.copy_lag_ms for each in partitions))} old wait to be tiered",
+            f"records that are {as_duration(max(partition.state.copy_lag_ms for partition in partitions))} old wait to be tiered",
             f"ask `aquifer why {shell_arguments(names[0][0])}`",
             names,
         )
@@ -111,10 +115,10 @@ def wal_findings(pins: Sequence[Pin]) -> Iterator[Finding]:
         if pin.reason not in _USUAL_PINS or pin.oldest_age_ms > _OVERDUE_MS:
             by_cause[pin.waiting_for].append(pin)
     for awaited, rows in by_cause.items():
-        age = as_duration(max(each.oldest_age_ms for each in rows))
+        age = as_duration(max(row.oldest_age_ms for row in rows))
         yield FindingCode.WAL_FILES_KEPT.found(
             "WAL files",
             f"WAL files of {counted(len(rows), 'partition')} have been kept for up to {age}",
             f"they wait for {awaited or 'their release'}. `aquifer wal` lists them",
-            ((each.topic, each.partition) for each in rows),
+            ((row.topic, row.partition) for row in rows),
         )

@@ -124,7 +124,7 @@ class KafkaCluster:
             return address, await self.ask(address, request, **fields)
 
         for addresses in rounds:
-            tasks = [asyncio.create_task(ask(each)) for each in addresses]
+            tasks = [asyncio.create_task(ask(address)) for address in addresses]
             try:
                 for done in asyncio.as_completed(tasks):
                     try:
@@ -152,12 +152,12 @@ class KafkaCluster:
             include_topic_authorized_operations=False,
         )
         self.cluster_id = response.cluster_id
-        self.brokers = {each.node_id: (each.host, each.port) for each in response.brokers}
+        self.brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
         return response
 
     async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
         """See `describe`."""
-        return {each.name: self._topic(each) for each in (await self.describe(names)).topics}
+        return {topic.name: self._topic(topic) for topic in (await self.describe(names)).topics}
 
     async def topic(self, name: str) -> Topic:
         """One topic.
@@ -177,7 +177,7 @@ class KafkaCluster:
         response = await self.ask_any(
             "describe_configs", resources=[resource | {"configuration_keys": keys}]
         )
-        return {each.name: each.value for each in response.results[0].configs if each.value}
+        return {config.name: config.value for config in response.results[0].configs if config.value}
 
     async def offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
@@ -189,8 +189,8 @@ class KafkaCluster:
         """
         listed = await self.listed_offsets(partitions, timestamp_ms, committed=committed)
         return {
-            key: each if isinstance(each, AquiferError) else each.offset
-            for key, each in listed.items()
+            key: listed_offset if isinstance(listed_offset, AquiferError) else listed_offset.offset
+            for key, listed_offset in listed.items()
         }
 
     async def listed_offsets(
@@ -205,7 +205,7 @@ class KafkaCluster:
                 {
                     "name": name,
                     "partitions": [
-                        {"partition_index": each, "timestamp": timestamp_ms} for each in numbers
+                        {"partition_index": number, "timestamp": timestamp_ms} for number in numbers
                     ],
                 }
                 for name, numbers in by_topic(led).items()
@@ -214,13 +214,13 @@ class KafkaCluster:
                 leader, "list_offsets", replica_id=-1, isolation_level=int(committed), topics=topics
             )
             return {
-                (topic.name, each.partition_index): (
-                    refusal(f"{topic.name}-{each.partition_index}", each.error_code)
-                    if each.error_code
-                    else ListedOffset(each.offset, each.timestamp)
+                (topic.name, partition.partition_index): (
+                    refusal(f"{topic.name}-{partition.partition_index}", partition.error_code)
+                    if partition.error_code
+                    else ListedOffset(partition.offset, partition.timestamp)
                 )
                 for topic in response.topics
-                for each in topic.partitions
+                for partition in topic.partitions
             }
 
         return await self._routed(partitions, self._leaders, ask)
@@ -242,13 +242,13 @@ class KafkaCluster:
                 leader, "offset_for_leader_epoch", replica_id=-1, topics=topics
             )
             return {
-                (topic.topic, each.partition): (
-                    refusal(f"{topic.topic}-{each.partition}", each.error_code)
-                    if each.error_code
-                    else each.end_offset
+                (topic.topic, partition.partition): (
+                    refusal(f"{topic.topic}-{partition.partition}", partition.error_code)
+                    if partition.error_code
+                    else partition.end_offset
                 )
                 for topic in response.topics
-                for each in topic.partitions
+                for partition in topic.partitions
             }
 
         return await self._routed(epochs, self._leaders, ask)
@@ -316,12 +316,16 @@ class KafkaCluster:
     async def _coordinators(self, groups: list[str]) -> Results[str, Address]:
         response = await self.ask_any("find_coordinator", coordinator_keys=tuple(groups))
         return {
-            each.key: (
-                refusal(group_subject(each.key), each.error_code, each.error_message)
-                if each.error_code
-                else (each.host, each.port)
+            coordinator.key: (
+                refusal(
+                    group_subject(coordinator.key),
+                    coordinator.error_code,
+                    coordinator.error_message,
+                )
+                if coordinator.error_code
+                else (coordinator.host, coordinator.port)
             )
-            for each in response.coordinators
+            for coordinator in response.coordinators
         }
 
     def _topic(self, described: Any) -> Topic | AquiferError:
@@ -333,7 +337,9 @@ class KafkaCluster:
             )
         if described.error_code:
             return refusal(subject, described.error_code)
-        leaders = {each.partition_index: each.leader_id for each in described.partitions}
+        leaders = {
+            partition.partition_index: partition.leader_id for partition in described.partitions
+        }
         return Topic(name=described.name, topic_id=described.topic_id, leaders=leaders)
 
 
@@ -412,7 +418,9 @@ def _listeners(snapshot: ClusterSnapshot) -> dict[str, list[Address]]:
     found: dict[str, list[Address]] = {}
     internal = set()
     for broker in snapshot.brokers:
-        endpoints = {each.listener: (each.host, each.port) for each in broker.endpoints}
+        endpoints = {
+            endpoint.listener: (endpoint.host, endpoint.port) for endpoint in broker.endpoints
+        }
         inter_broker = endpoints.pop(_INTER_BROKER, None)
         for listener, address in endpoints.items() if broker.alive else ():
             found.setdefault(listener, []).append(address)

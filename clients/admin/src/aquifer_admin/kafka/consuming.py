@@ -142,8 +142,10 @@ class Reader:
         self._follow = follow
         self._grows = follow and all_partitions
         self._notify = notify
-        self._ends = {} if follow else {number: each.stop for number, each in ranges.items()}
-        self._next = {number: each.start for number, each in ranges.items() if each or follow}
+        self._ends = {} if follow else {number: offsets.stop for number, offsets in ranges.items()}
+        self._next = {
+            number: offsets.start for number, offsets in ranges.items() if offsets or follow
+        }
         self._watched_at = time.monotonic()
         self._is_cut_off = False
         properties = cluster.client_properties()
@@ -171,7 +173,7 @@ class Reader:
         )
 
     async def __aenter__(self) -> Self:
-        self._consumer.incremental_assign([self._at(*each) for each in self._next.items()])
+        self._consumer.incremental_assign([self._at(*position) for position in self._next.items()])
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -204,11 +206,11 @@ class Reader:
             if time.monotonic() > deadline:
                 # The consumer passes aborted records without returning them.
                 positions = self._consumer.position(
-                    [self._at(*each) for each in self._next.items()]
+                    [self._at(*position) for position in self._next.items()]
                 )
                 now = {
-                    each.partition: max(each.offset, self._next[each.partition])
-                    for each in positions
+                    position.partition: max(position.offset, self._next[position.partition])
+                    for position in positions
                 }
                 if now == (seen or self._next):
                     number = min(now)

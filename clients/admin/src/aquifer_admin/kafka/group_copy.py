@@ -43,7 +43,7 @@ class GroupCopy:
 
     async def apply(self, cluster: KafkaCluster) -> None:
         """Writes the offsets to the target, with their leader epochs and metadata."""
-        offsets = {(each.topic, each.partition): each.new_offset for each in self.offsets}
+        offsets = {(offset.topic, offset.partition): offset.new_offset for offset in self.offsets}
         await write_offsets(cluster, self.target, offsets, self.origin.details)
 
 
@@ -93,8 +93,8 @@ async def plan_copy(
         k: e.leader_epoch for k, e in group.details.items() if k in ends and e.leader_epoch >= 0
     }
     kept = whole(await target.epoch_ends(epochs))
-    for each in plan:
-        _check(each, kept.get((each.topic, each.partition), -1), rewind=rewind)
+    for reset in plan:
+        _check(reset, kept.get((reset.topic, reset.partition), -1), rewind=rewind)
     return GroupCopy(origin=group, target=there, offsets=plan)
 
 

@@ -149,8 +149,10 @@ async def read_all_groups(
     ids = await list_group_ids(cluster)
     results = (await read_groups(cluster, ids, progress("reading groups", len(ids)))).values()
     # A group can be deleted after it was listed.
-    errors = [each for each in results if not isinstance(each, Group | RemoteResourceNotFoundError)]
-    return [each for each in results if isinstance(each, Group)], errors
+    errors = [
+        result for result in results if not isinstance(result, Group | RemoteResourceNotFoundError)
+    ]
+    return [result for result in results if isinstance(result, Group)], errors
 
 
 async def measure_lag(
@@ -158,7 +160,9 @@ async def measure_lag(
 ) -> dict[str, list[PartitionLag]]:
     """By group id, its partitions in one topic or in all. One without a leader has an error and no lag."""
     keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
-    starts, ends = await in_parallel(cluster.offsets(keys, each) for each in (EARLIEST, LATEST))
+    starts, ends = await in_parallel(
+        cluster.offsets(keys, timestamp) for timestamp in (EARLIEST, LATEST)
+    )
 
     def measured(group: Group, key: PartitionKey) -> PartitionLag:
         offset, start, end = group.offsets.get(key), starts[key], ends[key]
@@ -172,7 +176,9 @@ async def measure_lag(
             log_start_offset=start if isinstance(start, int) else None,
             log_end_offset=end if isinstance(end, int) else None,
             lag=lag,
-            error=next((each for each in (end, start) if isinstance(each, AquiferError)), None),
+            error=next(
+                (result for result in (end, start) if isinstance(result, AquiferError)), None
+            ),
         )
 
     return {
@@ -183,7 +189,7 @@ async def measure_lag(
 
 def total_lag(partitions: Collection[PartitionLag]) -> int | None:
     """None if the group has no offset, or the lag of one is unknown."""
-    lags = [each.lag for each in partitions if each.offset is not None]
+    lags = [partition.lag for partition in partitions if partition.offset is not None]
     return None if not lags or None in lags else sum(filter(None, lags))
 
 
@@ -239,7 +245,7 @@ async def _commit(
     response = await cluster.ask(
         coordinator, "offset_commit", group_id=group_id, member_id="", topics=topics
     )
-    return [each.error_code for topic in response.topics for each in topic.partitions]
+    return [partition.error_code for topic in response.topics for partition in topic.partitions]
 
 
 async def _alter_start_offsets(
@@ -259,19 +265,19 @@ async def _alter_start_offsets(
     )
     if response.error_code:
         raise refusal(group_subject(group_id), response.error_code, response.error_message)
-    return [each.error_code for topic in response.responses for each in topic.partitions]
+    return [partition.error_code for topic in response.responses for partition in topic.partitions]
 
 
 async def _listing(cluster: KafkaCluster, broker: Address) -> dict[str, Any]:
     response = await cluster.ask(broker, "list_groups")
     if response.error_code:
         raise refusal("listing groups", response.error_code)
-    return {each.group_id: each for each in response.groups}
+    return {group.group_id: group for group in response.groups}
 
 
 async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> Results[str, Group]:
     results = await _describe(cluster, coordinator, ids)
-    groups = {key: each for key, each in results.items() if isinstance(each, Group)}
+    groups = {key: result for key, result in results.items() if isinstance(result, Group)}
     for request, is_share in (("offset_fetch", False), ("describe_share_group_offsets", True)):
         wanted = [
             {"group_id": key, "topics": None}
@@ -279,8 +285,8 @@ async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> 
             if (group.kind == SHARE) is is_share
         ]
         if wanted:
-            for each in (await cluster.ask(coordinator, request, groups=wanted)).groups:
-                results[each.group_id] = _with_offsets(groups[each.group_id], each)
+            for group in (await cluster.ask(coordinator, request, groups=wanted)).groups:
+                results[group.group_id] = _with_offsets(groups[group.group_id], group)
     return results
 
 
@@ -290,21 +296,21 @@ async def _describe(
     """Each type has its own request, which answers "not found" for the other types."""
     results: Results[str, Group] = {}
     for kind, request, name in _DESCRIPTIONS:
-        if not (left := tuple(each for each in ids if each not in results)):
+        if not (left := tuple(group_id for group_id in ids if group_id not in results)):
             return results
         fields = {name: left, "include_authorized_operations": False}
         try:
             response = await cluster.ask(coordinator, request, **fields)
         except UnsupportedError:
             continue
-        for each in response.groups:
-            if each.error_code and each.error_code not in _OTHER_TYPE:
-                results[each.group_id] = refusal(group_subject(each.group_id), each.error_code)
-            elif not each.error_code and each.group_state != "Dead":
-                results[each.group_id] = _group(kind, each)
-    if left := tuple(each for each in ids if each not in results):
+        for group in response.groups:
+            if group.error_code and group.error_code not in _OTHER_TYPE:
+                results[group.group_id] = refusal(group_subject(group.group_id), group.error_code)
+            elif not group.error_code and group.group_state != "Dead":
+                results[group.group_id] = _group(kind, group)
+    if left := tuple(group_id for group_id in ids if group_id not in results):
         listed = await _listing(cluster, coordinator)
-        results |= {each: _undescribed(each, listed.get(each)) for each in left}
+        results |= {group_id: _undescribed(group_id, listed.get(group_id)) for group_id in left}
     return results
 
 
@@ -324,20 +330,22 @@ def _group(kind: str, described: Any) -> Group:
     def held(member: Any) -> Iterable[PartitionKey]:
         if kind != "classic":
             topics = member.assignment.topic_partitions
-            return ((each.topic_name, number) for each in topics for number in each.partitions)
+            return ((topic.topic_name, number) for topic in topics for number in topic.partitions)
         # Kafka Connect and others use classic groups with assignments of their own.
         is_consumer = described.protocol_type == "consumer"
         return assigned_partitions(member.member_assignment) if is_consumer else ()
 
     members = (
         Member(
-            member_id=each.member_id,
-            instance_id=getattr(each, "group_instance_id", getattr(each, "instance_id", None)),
-            client_id=each.client_id,
-            host=each.client_host.removeprefix("/"),
-            partitions=tuple(sorted(held(each))),
+            member_id=member.member_id,
+            instance_id=getattr(member, "group_instance_id", getattr(member, "instance_id", None)),
+            client_id=member.client_id,
+            host=member.client_host.removeprefix("/"),
+            partitions=tuple(sorted(held(member))),
         )
-        for each in sorted(described.members, key=lambda each: (each.client_id, each.member_id))
+        for member in sorted(
+            described.members, key=lambda member: (member.client_id, member.member_id)
+        )
     )
     return Group(
         group_id=described.group_id, kind=kind, state=described.group_state, members=tuple(members)
@@ -350,14 +358,16 @@ def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
     is_share = group.kind == SHARE
     offsets, lags, details = {}, {}, {}
     for topic in fetched.topics:
-        for each in topic.partitions:
-            if each.error_code:
-                return refusal(group_subject(group.group_id), each.error_code)
-            key = (topic.topic_name if is_share else topic.name, each.partition_index)
-            if (offset := each.start_offset if is_share else each.committed_offset) >= 0:
+        for partition in topic.partitions:
+            if partition.error_code:
+                return refusal(group_subject(group.group_id), partition.error_code)
+            key = (topic.topic_name if is_share else topic.name, partition.partition_index)
+            if (offset := partition.start_offset if is_share else partition.committed_offset) >= 0:
                 offsets[key] = offset
                 if not is_share:
-                    details[key] = CommitDetails(each.committed_leader_epoch, each.metadata or "")
-                if getattr(each, "lag", -1) >= 0:
-                    lags[key] = each.lag
+                    details[key] = CommitDetails(
+                        partition.committed_leader_epoch, partition.metadata or ""
+                    )
+                if getattr(partition, "lag", -1) >= 0:
+                    lags[key] = partition.lag
     return replace(group, offsets=offsets, share_lags=lags, details=details)

@@ -74,12 +74,14 @@ async def _committed(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -
             ),
         )
         found += (
-            GroupOffset(group=group, topic=topic.name, partition=each.partition, offset=each.offset)
-            for each in page.offsets
-            if each.topic == topic.name
+            GroupOffset(
+                group=group, topic=topic.name, partition=offset.partition, offset=offset.offset
+            )
+            for offset in page.offsets
+            if offset.topic == topic.name
         )
         if not page.has_more or page.offsets[-1].topic != topic.name:
-            return [each for each in found if each.offset >= 0]
+            return [position for position in found if position.offset >= 0]
 
 
 async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> list[GroupOffset]:
@@ -95,9 +97,9 @@ async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> l
                 offset=state.start_offset,
                 is_share=True,
                 completed=sum(
-                    each.last_offset - each.first_offset + 1
-                    for each in state.ranges
-                    if each.complete
+                    offsets.last_offset - offsets.first_offset + 1
+                    for offsets in state.ranges
+                    if offsets.complete
                 ),
             )
             for state in page.states

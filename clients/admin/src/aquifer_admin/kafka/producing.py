@@ -94,7 +94,7 @@ class Sender:
     @property
     def records(self) -> int:
         """How many are stored."""
-        return sum(each.records for each in self.stored.values())
+        return sum(stored.records for stored in self.stored.values())
 
     async def send(self, line: Line) -> None:
         """Queues a record, and waits while the queue is full.

@@ -120,7 +120,7 @@ def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, liste
 def parse_addresses(text: str) -> tuple[Address, ...]:
     """From a comma-separated list; raises `InvalidConfigurationError`."""
     found = []
-    for part in [each.strip() for each in text.split(",") if each.strip()] or [""]:
+    for part in [address.strip() for address in text.split(",") if address.strip()] or [""]:
         match = _ADDRESS.fullmatch(part)
         if match is None or not 0 < int(match[3]) < 65_536:
             raise InvalidConfigurationError(

@@ -101,7 +101,7 @@ class Connections:
 
     async def close(self) -> None:
         """Closes all connections."""
-        if closing := [each.close() for each in self._open.values()]:
+        if closing := [connection.close() for connection in self._open.values()]:
             await asyncio.wait(closing, timeout=1.0)
 
     async def _send(self, address: Address, request: "_Request") -> Any:
@@ -192,7 +192,7 @@ def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
         parsed, _ = entity_reader(ConsumerProtocolAssignment)(assignment, 2)
     except (SerialError, ValueError):
         return []
-    return [(each.topic, n) for each in parsed.assigned_partitions for n in each.partitions]
+    return [(topic.topic, n) for topic in parsed.assigned_partitions for n in topic.partitions]
 
 
 class _Connection(AIOKafkaConnection):  # type: ignore[misc]
@@ -220,7 +220,7 @@ class _Request:
 
     def prepare(self, versions: Mapping[int, tuple[int, int]]) -> "_Request":
         lowest, highest = versions.get(self.API_KEY, (0, -1))
-        usable = [each for each in _VERSIONS[self._name] if lowest <= each <= highest]
+        usable = [version for version in _VERSIONS[self._name] if lowest <= version <= highest]
         if not usable:
             raise UnsupportedError(
                 f"broker at {address_text(self._address)} does not support"
@@ -248,7 +248,7 @@ def _entity(schema: Any, fields: Mapping[str, Any]) -> Any:
     values = dict(fields)
     for name, item in _nested(schema).items():
         if values[name] is not None:
-            values[name] = tuple(_entity(item, each) for each in values[name])
+            values[name] = tuple(_entity(item, entry) for entry in values[name])
     return schema(**values)
 
 

@@ -61,7 +61,11 @@ async def broker_node_addresses(metadata: Metadata, kafka: MetadataTopic) -> lis
     cluster_id, addresses = await in_thread(kafka.describe_cluster)
     snapshot = await metadata.snapshot()
     # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
-    known = {f"{each.host}:{each.port}" for node in snapshot.brokers for each in node.endpoints}
+    known = {
+        f"{endpoint.host}:{endpoint.port}"
+        for node in snapshot.brokers
+        for endpoint in node.endpoints
+    }
     return [] if cluster_id != snapshot.cluster_id or known.isdisjoint(addresses) else addresses
 
 
@@ -78,20 +82,24 @@ async def import_segments(
     partitions = await in_thread(kafka.user_partitions)
     # Before the topic is read, so that a segment that expires meanwhile is not refused.
     log_starts = await in_thread(
-        kafka.log_starts, [each for each in partitions if topic in (None, each[0])]
+        kafka.log_starts, [partition for partition in partitions if topic in (None, partition[0])]
     )
     read = await _read(kafka, topic, progress)
     wanted = read.segments
-    present = await known_segments(metadata, {partition_key(each) for each in wanted.values()})
-    unknown = [each for key, each in wanted.items() if key not in present]
+    present = await known_segments(
+        metadata, {partition_key(segment) for segment in wanted.values()}
+    )
+    unknown = [segment for key, segment in wanted.items() if key not in present]
     present |= await deleted_segments(metadata, unknown)
     unsafe = unsafe_to_import(
-        {key: each for key, each in wanted.items() if key not in present}, log_starts
+        {key: segment for key, segment in wanted.items() if key not in present}, log_starts
     )
-    existing = {each[1:] for each in partitions}
-    gone = [each for each in peaks_of_gone(wanted, read.finished) if each.key[:2] in existing]
+    existing = {partition[1:] for partition in partitions}
+    gone = [peak for peak in peaks_of_gone(wanted, read.finished) if peak.key[:2] in existing]
     peaks = await higher_peaks(metadata, gone)
-    planned = plan({key: each for key, each in wanted.items() if key not in unsafe}, present, peaks)
+    planned = plan(
+        {key: segment for key, segment in wanted.items() if key not in unsafe}, present, peaks
+    )
     refused = await write_moves(metadata, planned, progress, storage) if write else {}
     return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
 
@@ -110,19 +118,21 @@ async def export_segments(
         await in_thread(kafka.make, replication_factor)
     existing = await in_thread(kafka.user_partitions, topic)
     # Before the segments are read, so that these are final for a topic whose copying is off.
-    is_copying = await in_thread(kafka.tiered_topics, {each[0] for each in existing})
+    is_copying = await in_thread(kafka.tiered_topics, {partition[0] for partition in existing})
     wanted = await known_segments(metadata, existing)
     try:
         present = (await _read(kafka, topic, progress)).segments
     except RemoteResourceNotFoundError:
         present = {}
-    gone = [each for key, each in present.items() if key not in wanted]
+    gone = [segment for key, segment in present.items() if key not in wanted]
     wanted |= await deleted_segments(metadata, gone)
     planned = plan(wanted, present)
     if write:
-        records = [each for moves in planned.values() for move in moves for each in move.records()]
+        records = [
+            record for moves in planned.values() for move in moves for record in move.records()
+        ]
         await in_thread(kafka.write, records, progress("writing records", len(records)))
-    paused = [each for each in existing if is_copying.get(each[0]) is False]
+    paused = [partition for partition in existing if is_copying.get(partition[0]) is False]
     local_starts = await read_local_starts(kafka.properties, paused, kafka.timeout_s)
     log_starts = await in_thread(kafka.log_starts, paused)
     gaps = unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
@@ -134,8 +144,8 @@ async def export_segments(
 async def _read(kafka: MetadataTopic, topic: str | None, progress: Progress) -> ReplayedMetadata:
     read = fold(await in_thread(kafka.read, progress("reading the topic", None)))
     segments = {
-        key: each
-        for key, each in read.segments.items()
-        if topic in (None, each.segment_id.topic_id_partition.topic)
+        key: segment
+        for key, segment in read.segments.items()
+        if topic in (None, segment.segment_id.topic_id_partition.topic)
     }
     return ReplayedMetadata(segments=segments, finished=read.finished & segments.keys())

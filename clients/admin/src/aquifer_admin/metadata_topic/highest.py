@@ -33,7 +33,7 @@ def peaks_of_gone(
             where = (*key[:2], peak.leader_epoch)
             if where not in highest or _rank(highest[where]) < _rank(peak):
                 highest[where] = peak
-    return [each for each in highest.values() if each.segment.state >= DELETING]
+    return [peak for peak in highest.values() if peak.segment.state >= DELETING]
 
 
 def _rank(peak: EpochHighestOffset) -> tuple[int, bool]:

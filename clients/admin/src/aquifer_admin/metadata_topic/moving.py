@@ -116,8 +116,8 @@ def merged(
 ) -> list[Segment]:
     """What the target holds after the planned writes: each segment in the later of its two states."""
     return [
-        max(each, present.get(key, each), key=lambda segment: segment.state)
-        for key, each in {**present, **wanted}.items()
+        max(segment, present.get(key, segment), key=lambda segment: segment.state)
+        for key, segment in {**present, **wanted}.items()
     ]
 
 

@@ -99,10 +99,10 @@ class ClusterMove:
         async with CommandLog(self._metadata.channel, self._config, TopicState.EXPORTING) as log:
             await log.broadcast(topic, record_pb.COMMAND_KIND_HEADER)
             counts = {
-                tip: await self._export_partition(log, tip, each.leader_epoch)
-                for tip, each in partitions.items()
+                tip: await self._export_partition(log, tip, partition.leader_epoch)
+                for tip, partition in partitions.items()
             }
-        checksum = sum(each.version for each in partitions.values()) % 2**63
+        checksum = sum(partition.version for partition in partitions.values()) % 2**63
         await set_state(self._metadata, topic, TopicState.EXPORTING, TopicState.ACTIVE, checksum)
         return topic, counts
 
@@ -118,12 +118,16 @@ class ClusterMove:
             kind=record_pb.COMMAND_KIND_OFFSETS,
             topic_id_partition=where,
             leader_epoch=leader_epoch,
-            highest_offsets={each.leader_epoch: each.offset for each in summary.highest_offsets},
+            highest_offsets={
+                highest.leader_epoch: highest.offset for highest in summary.highest_offsets
+            },
         )
         if summary.HasField("earliest_log_offset"):
             offsets.earliest_log_offset = summary.earliest_log_offset
         for start in range(0, len(segments), PAGE_SIZE):
-            await log.write(tip, *((restore, each) for each in segments[start : start + PAGE_SIZE]))
+            await log.write(
+                tip, *((restore, segment) for segment in segments[start : start + PAGE_SIZE])
+            )
         await log.write(tip, (offsets, None))
         if (await log.read(tip, PartitionView.summary)).segments != summary.segments:
             raise ConcurrentUpdateError(f"{tip} changed during the export; run the command again")
@@ -147,13 +151,15 @@ class ClusterMove:
     async def _count(self, log: CommandLog) -> dict[TopicIdPartition, int]:
         known = await self._partitions()
         topics = (await self._metadata.snapshot()).topics
-        existing = {convert.tip_from_pb(each) for topic in topics for each in partitions_of(topic)}
+        existing = {
+            convert.tip_from_pb(partition) for topic in topics for partition in partitions_of(topic)
+        }
         counts = {tip: await _count_segments(log, tip) for tip in existing.union(known)}
         return {tip: count for tip, count in counts.items() if count or tip in known}
 
     async def _partitions(self) -> dict[TopicIdPartition, pb.ListClusterPartitionsResponse]:
         listing = await self._metadata.list_cluster_partitions()
-        return {convert.tip_from_pb(each.topic_id_partition): each for each in listing}
+        return {convert.tip_from_pb(response.topic_id_partition): response for response in listing}
 
     async def _summary(self, tip: TopicIdPartition) -> log_pb.PartitionSummary:
         request = log_pb.SummarizePartitionsRequest()

@@ -83,18 +83,20 @@ async def read_local_starts(
         return None
     seeds = parse_addresses(properties["bootstrap.servers"])
     connections = Connections(security, timeout_s)
-    names = {(each[0], each[2]): each for each in partitions}
+    names = {(partition[0], partition[2]): partition for partition in partitions}
     try:
         cluster = KafkaCluster(connections, seeds, timeout_s, "repeat the command")
         found = await cluster.offsets(names, _EARLIEST_LOCAL)
     finally:
         await connections.close()
-    return {names[key]: each if isinstance(each, int) else None for key, each in found.items()}
+    return {
+        names[key]: offset if isinstance(offset, int) else None for key, offset in found.items()
+    }
 
 
 def _first_gap(segments: Sequence[Segment], log_start: int, local_start: int) -> range:
     # Kafka would skip to a later segment even if the offsets before it were still local.
-    end = max([local_start, *(each.start_offset for each in segments)])
-    held = [(-1, range(each.start_offset, each.end_offset + 1)) for each in segments]
+    end = max([local_start, *(segment.start_offset for segment in segments)])
+    held = [(-1, range(segment.start_offset, segment.end_offset + 1)) for segment in segments]
     lost = audit_offsets(OffsetEvidence(tiered=range(log_start, end), segments=held)).lost
     return lost[0] if lost else range(0)

@@ -38,7 +38,7 @@ async def known_segments(
         for topic, topic_id, number in partitions
     ]
     listings = await read_segments_of_all(metadata, asked)
-    return {segment_key(each.segment_id): each for listing in listings for each in listing}
+    return {segment_key(segment.segment_id): segment for listing in listings for segment in listing}
 
 
 async def deleted_segments(
@@ -56,7 +56,7 @@ async def deleted_segments(
         return found
 
     answers = await in_parallel(deleted(segment) for segment in segments)
-    return {segment_key(each.segment_id): each for each in answers if each is not None}
+    return {segment_key(answer.segment_id): answer for answer in answers if answer is not None}
 
 
 async def higher_peaks(metadata: Metadata, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
@@ -69,7 +69,7 @@ async def higher_peaks(metadata: Metadata, peaks: Sequence[EpochHighestOffset]) 
         )
         return not answer.HasField("offset") or answer.offset < peak.highest_offset
 
-    answers = await in_parallel(is_higher(each) for each in peaks)
+    answers = await in_parallel(is_higher(peak) for peak in peaks)
     return {peak.key for peak, higher in zip(peaks, answers, strict=True) if higher}
 
 

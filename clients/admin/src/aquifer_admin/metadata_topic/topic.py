@@ -69,7 +69,7 @@ class MetadataTopic:
         with self._failures():
             found = AdminClient(self._config).list_topics(timeout=self.timeout_s)
         return str(found.cluster_id), [
-            f"{each.host}:{each.port}" for each in found.brokers.values()
+            f"{broker.host}:{broker.port}" for broker in found.brokers.values()
         ]
 
     def read(self, advance: Advance) -> list[Record]:
@@ -96,7 +96,7 @@ class MetadataTopic:
     def write(self, records: Iterable[Segment | Update], advance: Advance) -> None:
         """Append records, in their order within each user partition, and wait until all are acknowledged."""
         failures: list[KafkaError] = []
-        durable = dict(each for each in self._config.items() if each not in NOT_IDEMPOTENT)
+        durable = dict(pair for pair in self._config.items() if pair not in NOT_IDEMPOTENT)
         with self._failures():
             producer = Producer(
                 {
@@ -140,9 +140,9 @@ class MetadataTopic:
                 raise _missing(topic)
             names = [topic] if topic is not None else listed
             return [
-                each
+                topic
                 for start in range(0, len(names), _DESCRIBED_AT_ONCE)
-                for each in self._described(admin, names[start : start + _DESCRIBED_AT_ONCE])
+                for topic in self._described(admin, names[start : start + _DESCRIBED_AT_ONCE])
             ]
 
     def tiered_topics(self, names: Collection[str]) -> dict[str, bool]:
@@ -156,7 +156,11 @@ class MetadataTopic:
                 futures = admin.describe_configs(some, request_timeout=self.timeout_s)
                 for resource, future in futures.items():
                     configs = future.result(self.timeout_s)
-                    on = {key for key, each in configs.items() if str(each.value).lower() == "true"}
+                    on = {
+                        key
+                        for key, config in configs.items()
+                        if str(config.value).lower() == "true"
+                    }
                     if "remote.storage.enable" in on:
                         found[resource.name] = "remote.log.copy.disable" not in on
         return found
@@ -170,16 +174,16 @@ class MetadataTopic:
             led = {
                 (name, number)
                 for name, topic in admin.list_topics(timeout=self.timeout_s).topics.items()
-                for number, each in topic.partitions.items()
-                if each.leader >= 0
+                for number, partition in topic.partitions.items()
+                if partition.leader >= 0
             }
-            keys = {(each[0], each[2]): each for each in partitions}
+            keys = {(partition[0], partition[2]): partition for partition in partitions}
             earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
-            asked = {TopicPartition(*each): earliest for each in keys.keys() & led}
+            asked = {TopicPartition(*key): earliest for key in keys.keys() & led}
             futures = admin.list_offsets(asked, request_timeout=self.timeout_s) if asked else {}
-            for each, future in futures.items():
+            for partition, future in futures.items():
                 if future.exception(2 * self.timeout_s) is None:
-                    found[keys[each.topic, each.partition]] = future.result().offset
+                    found[keys[partition.topic, partition.partition]] = future.result().offset
         return found
 
     def _failures(self) -> AbstractContextManager[None]:
@@ -191,9 +195,9 @@ class MetadataTopic:
         futures = admin.describe_topics(TopicCollection(names), request_timeout=self.timeout_s)
         found = [future.result(self.timeout_s) for future in futures.values()]
         return [
-            (each.name, topic_id_text(each.topic_id), partition.id)
-            for each in found
-            for partition in each.partitions
+            (topic.name, topic_id_text(topic.topic_id), partition.id)
+            for topic in found
+            for partition in topic.partitions
         ]
 
     def _partitions(self, admin: AdminClient) -> list[int]:
@@ -206,8 +210,10 @@ class MetadataTopic:
 
     def _read_all(self, consumer: Consumer, advance: Advance) -> list[Record]:
         waiting = set(self._partitions(AdminClient(self._config)))
-        consumer.assign([TopicPartition(NAME, each, OFFSET_BEGINNING) for each in waiting])
-        values: dict[int, list[Record]] = {each: [] for each in waiting}
+        consumer.assign(
+            [TopicPartition(NAME, partition, OFFSET_BEGINNING) for partition in waiting]
+        )
+        values: dict[int, list[Record]] = {partition: [] for partition in waiting}
         news = time.monotonic()
         while waiting:
             messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=_POLL_S)
@@ -219,7 +225,7 @@ class MetadataTopic:
                 )
             for message in messages:
                 _take(message, values, waiting)
-            advance(sum(each.error() is None for each in messages))
+            advance(sum(message.error() is None for message in messages))
         return [record for partition in sorted(values) for record in values[partition]]
 
 

@@ -16,16 +16,16 @@ from aquifer_admin.moves.shares import Shares
 def place_aligned(drafts: Sequence[Draft], usable: Sequence[BrokerInfo]) -> None:
     """Changes the open drafts, and closes them. `usable` brokers are enough for each."""
     ring = rack_alternated(usable)
-    _choose_leaders(drafts, {each.broker_id for each in ring})
+    _choose_leaders(drafts, {broker.broker_id for broker in ring})
     by_leader: defaultdict[tuple[int, int], list[Draft]] = defaultdict(list)
     for draft in drafts:
         by_leader[draft.replicas[0], draft.factor].append(draft)
     for (leader, factor), led in by_leader.items():
-        if not any(each.is_open for each in led):
+        if not any(draft.is_open for draft in led):
             continue
-        team = _team(ring, leader, factor, [each for each in led if not each.is_open])
+        team = _team(ring, leader, factor, [draft for draft in led if not draft.is_open])
         followers = sorted(team - {leader})
-        for number, draft in enumerate(each for each in led if each.is_open):
+        for number, draft in enumerate(draft for draft in led if draft.is_open):
             # The order varies, so that the followers share the partitions of a failed leader.
             shift = number % max(1, len(followers))
             is_aligned = draft.before[0] == leader and set(draft.before) == team
@@ -46,7 +46,9 @@ def _choose_leaders(drafts: Sequence[Draft], usable: set[int]) -> None:
             draft.replicas = [draft.before[0]]
         leaders.add(draft, draft.replicas[0])
     for draft in orphans:
-        draft.replicas = [min(usable, key=lambda each: (leaders.weight(draft.topic, each), each))]
+        draft.replicas = [
+            min(usable, key=lambda broker_id: (leaders.weight(draft.topic, broker_id), broker_id))
+        ]
         leaders.add(draft, draft.replicas[0])
     leaders.even_out()
 
@@ -55,13 +57,13 @@ def _team(
     ring: Sequence[BrokerInfo], leader: int, factor: int, staying: Sequence[Draft]
 ) -> frozenset[int]:
     """A leader with its followers: those of its partitions that stay, or else those that a new topic would get."""
-    racks = {each.broker_id: each.rack for each in ring}
+    racks = {broker.broker_id: broker.rack for broker in ring}
     of_new_topics = frozenset(fixed_replicas(ring, list(racks).index(leader), 0, factor))
 
     def spread(team: frozenset[int]) -> list[int]:
-        return sorted(Counter(racks[each] for each in team).values())
+        return sorted(Counter(racks[broker_id] for broker_id in team).values())
 
-    for team, _ in Counter(frozenset(each.replicas) for each in staying).most_common():
+    for team, _ in Counter(frozenset(draft.replicas) for draft in staying).most_common():
         if team <= racks.keys() and spread(team) == spread(of_new_topics):
             return team
     return of_new_topics

@@ -43,8 +43,8 @@ def place_classic(
 
 def _keep_order(draft: Draft) -> None:
     """Replicas that stay come first, in their old order, so that leaders change only for a reason."""
-    kept = [each for each in draft.before if each in draft.replicas]
-    draft.replicas = kept + [each for each in draft.replicas if each not in kept]
+    kept = [broker_id for broker_id in draft.before if broker_id in draft.replicas]
+    draft.replicas = kept + [broker_id for broker_id in draft.replicas if broker_id not in kept]
 
 
 class _Replicas(Shares):
@@ -53,8 +53,8 @@ class _Replicas(Shares):
         self._racks = racks
         self._usable = usable
         self._in_rack: defaultdict[str, list[int]] = defaultdict(list)
-        for each in usable:
-            self._in_rack[racks[each]].append(each)
+        for broker_id in usable:
+            self._in_rack[racks[broker_id]].append(broker_id)
 
     def resize(self, draft: Draft) -> None:
         while len(draft.replicas) > draft.factor:
@@ -68,7 +68,7 @@ class _Replicas(Shares):
 
     def spread_over_racks(self, draft: Draft) -> None:
         while max((per_rack := self._per_rack(draft)).values()) > 1:
-            if all(each in draft.replicas for each in self._usable):
+            if all(broker_id in draft.replicas for broker_id in self._usable):
                 return
             giver, taker = self._least_needed(draft), self._best_addition(draft)
             if per_rack[self._racks[giver]] - per_rack[self._racks[taker]] < 2:
@@ -85,7 +85,7 @@ class _Replicas(Shares):
         return {
             broker_id
             for target, brokers in self._in_rack.items()
-            if any(self._keeps_spread(each, source, target) for each in held)
+            if any(self._keeps_spread(broker_id, source, target) for broker_id in held)
             for broker_id in brokers
         }
 
@@ -102,30 +102,34 @@ class _Replicas(Shares):
     def _keeps_spread(self, draft: Draft, source: str, target: str) -> bool:
         if source == target:
             return True
-        racks = [self._racks[each] for each in draft.replicas]
+        racks = [self._racks[broker_id] for broker_id in draft.replicas]
         return racks.count(source) > racks.count(target)
 
     def _per_rack(self, draft: Draft) -> Counter[str]:
-        return Counter(self._racks[each] for each in draft.replicas)
+        return Counter(self._racks[broker_id] for broker_id in draft.replicas)
 
     def _least_needed(self, draft: Draft) -> int:
         info, per_rack = draft.info, self._per_rack(draft)
         return max(
             draft.replicas,
-            key=lambda each: (
-                each not in self._usable or each in info.offline_replicas,
-                per_rack[self._racks[each]],
-                each not in info.isr,
-                each != draft.before[0],
-                self.weight(draft.topic, each),
+            key=lambda broker_id: (
+                broker_id not in self._usable or broker_id in info.offline_replicas,
+                per_rack[self._racks[broker_id]],
+                broker_id not in info.isr,
+                broker_id != draft.before[0],
+                self.weight(draft.topic, broker_id),
             ),
         )
 
     def _best_addition(self, draft: Draft) -> int:
         per_rack = self._per_rack(draft)
         return min(
-            (each for each in self._usable if each not in draft.replicas),
-            key=lambda each: (per_rack[self._racks[each]], self.weight(draft.topic, each), each),
+            (broker_id for broker_id in self._usable if broker_id not in draft.replicas),
+            key=lambda broker_id: (
+                per_rack[self._racks[broker_id]],
+                self.weight(draft.topic, broker_id),
+                broker_id,
+            ),
         )
 
 
@@ -136,7 +140,7 @@ class _Leaders(Shares):
         )
 
     def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
-        return {broker_id for each in drafts for broker_id in each.replicas}
+        return {broker_id for draft in drafts for broker_id in draft.replicas}
 
     def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
         return tuple(draft.replicas) != draft.before

@@ -26,7 +26,9 @@ async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
 async def lift_unused_throttle(metadata: Metadata) -> None:
     """Removes the limit, unless a partition is moving."""
     snapshot = await metadata.snapshot()
-    is_moving = any(each.target_replicas for topic in snapshot.topics for each in topic.partitions)
+    is_moving = any(
+        partition.target_replicas for topic in snapshot.topics for partition in topic.partitions
+    )
     if throttle_of(snapshot) is not None and not is_moving:
         await _set_broker_config(metadata, "", THROTTLE_CONFIG, None)
 
@@ -45,9 +47,9 @@ async def reassign(
         answer = await metadata.reassign_partitions(
             reassignments=[
                 pb.PartitionReassignment(
-                    topic=each.topic, partition=each.partition, replicas=targets[each]
+                    topic=move.topic, partition=move.partition, replicas=targets[move]
                 )
-                for each in batch
+                for move in batch
             ],
             per_partition=True,
         )
@@ -77,9 +79,9 @@ async def await_moves(
             if now_s() - hopeful_s > _PATIENCE_S:
                 raise
         else:
-            left = [each for each in await read_moves(session, snapshot) if each.name in awaited]
+            left = [move for move in await read_moves(session, snapshot) if move.name in awaited]
             on_progress(left)
-            if any(each.blocked_by is None for each in left):
+            if any(move.blocked_by is None for move in left):
                 hopeful_s = now_s()
             elif not left or now_s() - hopeful_s > _PATIENCE_S:
                 return left
@@ -90,9 +92,9 @@ async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartitio
     """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
     elected = 0
     for batch in _batches(partitions):
-        names = [pb.TopicPartition(topic=each.topic, partition=each.partition) for each in batch]
+        names = [pb.TopicPartition(topic=move.topic, partition=move.partition) for move in batch]
         answer = await metadata.elect_leaders(partitions=names, per_partition=True)
-        elected += sum(each.changed for each in answer.results)
+        elected += sum(result.changed for result in answer.results)
     return elected
 
 

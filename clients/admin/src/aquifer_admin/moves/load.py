@@ -45,11 +45,11 @@ async def read_broker_loads(
 ) -> list[BrokerLoad]:
     """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
     everything = (
-        (topic.name, each.partition, broker_id)
+        (topic.name, partition.partition, broker_id)
         for topic in snapshot.topics
         if not is_coordinated(topic.configs)
-        for each in topic.partitions
-        for broker_id in each.replicas
+        for partition in topic.partitions
+        for broker_id in partition.replicas
     )
     return _loads(snapshot, await read_log_sizes(session, snapshot, everything) if sizes else {})
 
@@ -71,12 +71,12 @@ def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) ->
     homes: Counter[int] = Counter()
     for topic in snapshot.topics:
         if is_coordinated(topic.configs):
-            homes.update(each.leader for each in topic.partitions)
+            homes.update(partition.leader for partition in topic.partitions)
             continue
-        for each in topic.partitions:
-            leaders[each.leader] += 1
-            for broker_id in each.replicas:
-                hosted[broker_id].append((topic.name, each.partition, broker_id))
+        for partition in topic.partitions:
+            leaders[partition.leader] += 1
+            for broker_id in partition.replicas:
+                hosted[broker_id].append((topic.name, partition.partition, broker_id))
     drained = drained_brokers(snapshot)
 
     def load(broker: pb.Broker) -> BrokerLoad:
@@ -85,7 +85,9 @@ def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) ->
         return BrokerLoad(
             broker_id=broker.broker_id,
             rack=broker.rack or None,
-            address=next((f"{each.host}:{each.port}" for each in broker.endpoints), None),
+            address=next(
+                (f"{endpoint.host}:{endpoint.port}" for endpoint in broker.endpoints), None
+            ),
             state=(leaving if broker.broker_id in drained else "up") if broker.alive else "down",
             stateless=STATELESS_FEATURE in broker.features,
             replicas=len(own),
@@ -94,13 +96,15 @@ def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) ->
             log_bytes=total_size(map(known.get, own)),
         )
 
-    return list(map(load, sorted(snapshot.brokers, key=lambda each: (each.rack, each.broker_id))))
+    return list(
+        map(load, sorted(snapshot.brokers, key=lambda broker: (broker.rack, broker.broker_id)))
+    )
 
 
 def drained_brokers(snapshot: pb.ClusterSnapshot) -> frozenset[int]:
     """The brokers that `aquifer brokers drain` has marked."""
     return frozenset(
         int(name)
-        for name, each in snapshot.broker_configs.items()
-        if name.isdecimal() and is_true(each.configs, DRAINED_CONFIG)
+        for name, override in snapshot.broker_configs.items()
+        if name.isdecimal() and is_true(override.configs, DRAINED_CONFIG)
     )

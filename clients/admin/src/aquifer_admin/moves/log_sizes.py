@@ -28,7 +28,7 @@ async def read_log_sizes(
     A replica is left out if its size is unknown: its broker does not answer, or runs without remote
     storage and so has no log service.
     """
-    topics = {each.name: each for each in snapshot.topics}
+    topics = {topic.name: topic for topic in snapshot.topics}
     sizes: dict[Replica, int] = {}
     asked: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
     for name, number, broker_id in replicas:
@@ -40,9 +40,9 @@ async def read_log_sizes(
                 TopicIdPartition(topic_id=topic_id, topic=name, partition=number)
             )
     for found in await in_parallel(
-        _sizes_on(session, each, asked[each.broker_id])
-        for each in snapshot.brokers
-        if each.alive and each.broker_log_address
+        _sizes_on(session, broker, asked[broker.broker_id])
+        for broker in snapshot.brokers
+        if broker.alive and broker.broker_log_address
     ):
         sizes |= found
     return sizes
@@ -54,7 +54,7 @@ async def _sizes_on(
     sizes = {}
     for start in range(0, len(partitions), _LOGS_PER_CALL):
         peer, batch = session.broker(broker.broker_log_address), partitions[start:][:_LOGS_PER_CALL]
-        logs = [broker_pb2.DescribeLog(topic_id_partition=each) for each in batch]
+        logs = [broker_pb2.DescribeLog(topic_id_partition=log) for log in batch]
         try:
             answer = await peer.describe_logs.without_retry()(logs=logs)
         except AquiferError:
@@ -68,8 +68,8 @@ async def _sizes_on(
 def total_size(sizes: Iterable[int | None]) -> int | None:
     """The sum; None if one of them is unknown."""
     total = 0
-    for each in sizes:
-        if each is None:
+    for size in sizes:
+        if size is None:
             return None
-        total += each
+        total += size
     return total

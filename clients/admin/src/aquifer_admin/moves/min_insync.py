@@ -24,10 +24,12 @@ async def read_min_insync_replicas(
     """
     if (own := _value(topic.configs)) is not None:
         return own
-    ids = [each.broker_id for each in snapshot.brokers if STATELESS_FEATURE not in each.features]
-    defaults = await in_parallel(_default_of(metadata, snapshot, each) for each in ids)
-    unknown = [each for each, value in zip(ids, defaults, strict=True) if value is None]
-    if unknown and any(factor < len(each.replicas) for each in topic.partitions):
+    ids = [
+        broker.broker_id for broker in snapshot.brokers if STATELESS_FEATURE not in broker.features
+    ]
+    defaults = await in_parallel(_default_of(metadata, snapshot, broker_id) for broker_id in ids)
+    unknown = [broker_id for broker_id, value in zip(ids, defaults, strict=True) if value is None]
+    if unknown and any(factor < len(partition.replicas) for partition in topic.partitions):
         raise PreconditionError(
             f"topic {topic.name!r} has the default {_KEY} of brokers {unknown}, which they or the"
             " metadata service are too old to report; upgrade them, or first run"

@@ -46,7 +46,7 @@ class Cancellation:
 
 async def preview(session: Session, snapshot: pb.ClusterSnapshot, proposal: Proposal) -> Outcome:
     """Changes nothing."""
-    moving = [each for each in await read_moves(session, snapshot) if each.name in proposal.targets]
+    moving = [move for move in await read_moves(session, snapshot) if move.name in proposal.targets]
     return Outcome(applied=False, moving=moving, errors=_left_out(proposal))
 
 
@@ -57,10 +57,10 @@ async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | Non
     if proposal.targets:
         await execution.set_throttle(metadata, proposal.throttle)
     refusals = await execution.reassign(
-        metadata, {each.name: each.target for each in proposal.plan.moves}
+        metadata, {move.name: move.target for move in proposal.plan.moves}
     )
     moving = await read_moves(session, await metadata.snapshot())
-    moving = [each for each in moving if each.name in proposal.targets]
+    moving = [move for move in moving if move.name in proposal.targets]
     if moving:
         if watcher is None:
             return Outcome(applied=True, moving=moving, errors=errors + refusals)
@@ -89,7 +89,7 @@ async def cancel_moves(
     moves = list(filter(is_meant, await read_moves(session, snapshot)))
     errors = []
     if apply:
-        errors = await execution.reassign(metadata, {each.name: () for each in moves})
+        errors = await execution.reassign(metadata, {move.name: () for move in moves})
         await execution.lift_unused_throttle(metadata)
     return Cancellation(applied=apply, moves=moves, errors=errors)
 
@@ -108,9 +108,10 @@ def _overruled(snapshot: pb.ClusterSnapshot, proposal: Proposal) -> list[str]:
     changed = [
         name
         for topic in snapshot.topics
-        for each in topic.partitions
-        if (name := TopicPartition(topic=topic.name, partition=each.partition)) in proposal.targets
-        and tuple(each.target_replicas or each.replicas) != proposal.targets[name]
+        for partition in topic.partitions
+        if (name := TopicPartition(topic=topic.name, partition=partition.partition))
+        in proposal.targets
+        and tuple(partition.target_replicas or partition.replicas) != proposal.targets[name]
     ]
     if not changed:
         return []

@@ -62,7 +62,7 @@ class Move:
     @property
     def copies(self) -> tuple[int, ...]:
         """The brokers that get a replica."""
-        return tuple(each for each in self.target if each not in self.info.replicas)
+        return tuple(broker_id for broker_id in self.target if broker_id not in self.info.replicas)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,12 +88,14 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
     Raises:
         InvalidRequestError: there are too few brokers, or the replication factor is not allowed.
     """
-    usable = [each for each in brokers if _can_host(each) and each.broker_id not in goal.drained]
-    usable_ids = {each.broker_id for each in usable}
+    usable = [
+        broker for broker in brokers if _can_host(broker) and broker.broker_id not in goal.drained
+    ]
+    usable_ids = {broker.broker_id for broker in usable}
     aligned: list[Draft] = []
     classic: list[Draft] = []
     leaderless = []
-    for topic in sorted(topics, key=lambda each: each.name):
+    for topic in sorted(topics, key=lambda topic: topic.name):
         _check_factor(topic, goal)
         for info in () if is_coordinated(topic.configs) else topic.partitions:
             draft = _draft(topic.name, info, goal, usable_ids)
@@ -101,24 +103,26 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
                 leaderless.append(TopicPartition(topic=topic.name, partition=info.partition))
                 draft.is_forced = False
             elif draft.is_forced:
-                draft.replicas = [each for each in draft.replicas if each not in goal.drained]
+                draft.replicas = [
+                    broker_id for broker_id in draft.replicas if broker_id not in goal.drained
+                ]
                 _check_enough(draft, usable_ids)
             can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
             (aligned if can_align else classic).append(draft)
     place_aligned(aligned, usable)
     # After a rebuild, a replica may be on a broker that has not registered yet.
-    racks = {each: "" for draft in classic for each in draft.replicas}
-    racks |= {each.broker_id: each.rack for each in brokers}
+    racks = {broker_id: "" for draft in classic for broker_id in draft.replicas}
+    racks |= {broker.broker_id: broker.rack for broker in brokers}
     place_classic(classic, aligned, racks=racks, usable=usable_ids)
-    drafts = sorted(aligned + classic, key=lambda each: (each.topic, each.info.partition))
+    drafts = sorted(aligned + classic, key=lambda draft: (draft.topic, draft.info.partition))
     return Plan(
         moves=[
-            Move(topic=each.topic, info=each.info, target=tuple(each.replicas))
-            for each in drafts
-            if tuple(each.replicas) != each.before
+            Move(topic=draft.topic, info=draft.info, target=tuple(draft.replicas))
+            for draft in drafts
+            if tuple(draft.replicas) != draft.before
         ],
         leaderless=leaderless,
-        placement=[tuple(each.replicas) for each in drafts],
+        placement=[tuple(draft.replicas) for draft in drafts],
     )
 
 
@@ -134,7 +138,7 @@ def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int])
         info.leader != NO_LEADER
         and not info.target_replicas
         and not info.offline_replicas
-        and all(each in usable or each in goal.drained for each in replicas)
+        and all(broker_id in usable or broker_id in goal.drained for broker_id in replicas)
     )
     return Draft(
         topic=topic,

@@ -37,18 +37,22 @@ class MoveInProgress:
 async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[MoveInProgress]:
     """The moves, by topic and partition. Only the brokers that take part are called."""
     moving = [
-        (topic.name, each, [one for one in each.target_replicas if one not in each.isr])
-        for topic in sorted(snapshot.topics, key=lambda each: each.name)
-        for each in topic.partitions
-        if each.target_replicas
+        (
+            topic.name,
+            partition,
+            [one for one in partition.target_replicas if one not in partition.isr],
+        )
+        for topic in sorted(snapshot.topics, key=lambda topic: topic.name)
+        for partition in topic.partitions
+        if partition.target_replicas
     ]
     replicas = (
-        (name, each.partition, broker_id)
-        for name, each, behind in moving
-        for broker_id in (each.leader, *behind)
+        (name, partition.partition, broker_id)
+        for name, partition, behind in moving
+        for broker_id in (partition.leader, *behind)
     )
     sizes = await read_log_sizes(session, snapshot, replicas)
-    live = {each.broker_id for each in snapshot.brokers if each.alive}
+    live = {broker.broker_id for broker in snapshot.brokers if broker.alive}
 
     def remaining(name: str, partition: pb.Partition, follower: int) -> int | None:
         whole = sizes.get((name, partition.partition, partition.leader))
@@ -58,14 +62,14 @@ async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[Mov
     return [
         MoveInProgress(
             topic=name,
-            partition=each.partition,
-            original_replicas=list(each.original_replicas),
-            target_replicas=list(each.target_replicas),
+            partition=partition.partition,
+            original_replicas=list(partition.original_replicas),
+            target_replicas=list(partition.target_replicas),
             waiting_for=behind,
-            remaining_bytes=total_size(remaining(name, each, follower) for follower in behind),
-            blocked_by=_obstacle(each, behind, live),
+            remaining_bytes=total_size(remaining(name, partition, follower) for follower in behind),
+            blocked_by=_obstacle(partition, behind, live),
         )
-        for name, each, behind in moving
+        for name, partition, behind in moving
     ]
 
 
@@ -80,13 +84,19 @@ def _obstacle(partition: pb.Partition, behind: list[int], live: set[int]) -> str
     """A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
     if partition.leader < 0:
         return "the partition has no leader"
-    stuck = [each for each in behind if each not in live or each in partition.offline_replicas]
-    in_sync_before = sum(each in partition.isr for each in partition.original_replicas)
+    stuck = [
+        broker_id
+        for broker_id in behind
+        if broker_id not in live or broker_id in partition.offline_replicas
+    ]
+    in_sync_before = sum(broker_id in partition.isr for broker_id in partition.original_replicas)
     required = min(len(partition.target_replicas), in_sync_before)
     possible = len(partition.target_replicas) - len(stuck)
-    for each in stuck:
-        if each not in partition.original_replicas or possible < max(1, required):
+    for broker_id in stuck:
+        if broker_id not in partition.original_replicas or possible < max(1, required):
             return (
-                f"a disk of broker {each} has failed" if each in live else f"broker {each} is down"
+                f"a disk of broker {broker_id} has failed"
+                if broker_id in live
+                else f"broker {broker_id} is down"
             )
     return None

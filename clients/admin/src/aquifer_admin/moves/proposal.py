@@ -76,7 +76,7 @@ class Proposal:
     @property
     def copy_bytes(self) -> int | None:
         """What the planned moves copy; None if unknown."""
-        return total_size(each.copy_bytes for each in self.moves)
+        return total_size(move.copy_bytes for move in self.moves)
 
 
 async def rebalancing_goal(
@@ -90,15 +90,17 @@ async def rebalancing_goal(
     Raises:
         RemoteResourceNotFoundError: a topic does not exist.
     """
-    chosen = [topic_in(snapshot, each) for each in topics]
+    chosen = [topic_in(snapshot, topic) for topic in topics]
     return Goal(
         topics=frozenset(topics),
         drained=drained_brokers(snapshot),
         replication_factor=replication_factor,
         min_insync_replicas={
-            each.name: await read_min_insync_replicas(metadata, snapshot, each, replication_factor)
-            for each in chosen
-            if replication_factor and not is_coordinated(each.configs)
+            topic.name: await read_min_insync_replicas(
+                metadata, snapshot, topic, replication_factor
+            )
+            for topic in chosen
+            if replication_factor and not is_coordinated(topic.configs)
         },
         balance=replication_factor is None,
     )
@@ -112,7 +114,9 @@ async def propose(
     Raises:
         InvalidRequestError: the goal cannot be reached.
     """
-    brokers = [each for each in map(broker_from_pb, snapshot.brokers) if not each.is_stateless]
+    brokers = [
+        broker for broker in map(broker_from_pb, snapshot.brokers) if not broker.is_stateless
+    ]
     topics = list(map(topic_from_pb, snapshot.topics))
     plan = plan_moves(brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
@@ -122,18 +126,20 @@ async def propose(
         for name, info in partitions.items()
         if info.target_replicas and goal.covers(name.topic) and _serves(info, goal)
     }
-    targets |= {each.name: each.target for each in plan.moves}
+    targets |= {move.name: move.target for move in plan.moves}
     displaced = [
         name
         for name, info in partitions.items()
         if goal.balance and goal.covers(name.topic) and info.leader != info.replicas[0] in info.isr
     ]
-    is_moving = any(each.target_replicas for each in partitions.values())
+    is_moving = any(partition.target_replicas for partition in partitions.values())
     throttle = throttle or (throttle_of(snapshot) if is_moving else None) or DEFAULT_THROTTLE
     return Proposal(
         plan=plan,
         moves=await _sized(session, snapshot, plan.moves),
-        brokers=_broker_changes(brokers, [each.replicas for each in partitions.values()], plan),
+        brokers=_broker_changes(
+            brokers, [partition.replicas for partition in partitions.values()], plan
+        ),
         targets=targets,
         elections=list(dict.fromkeys([*targets, *displaced])),
         throttle=throttle,
@@ -143,8 +149,8 @@ async def propose(
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
     """It is off by default, and a leader without it could not serve the records in the bucket."""
-    able = {each.broker_id for each in brokers if each.broker_log_address}
-    tiered = {each.name for each in topics if is_true(each.configs, REMOTE_STORAGE_ENABLE)}
+    able = {broker.broker_id for broker in brokers if broker.broker_log_address}
+    tiered = {topic.name for topic in topics if is_true(topic.configs, REMOTE_STORAGE_ENABLE)}
     for move in plan.moves:
         unable = sorted(set(move.copies) - able)
         if unable and move.topic in tiered and not able.isdisjoint(move.info.replicas):
@@ -156,10 +162,10 @@ def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], pl
 
 def _with_replicas(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInfo]:
     return {
-        TopicPartition(topic=topic.name, partition=each.partition): each
+        TopicPartition(topic=topic.name, partition=partition.partition): partition
         for topic in topics
         if not is_coordinated(topic.configs)
-        for each in topic.partitions
+        for partition in topic.partitions
     }
 
 
@@ -172,54 +178,54 @@ def _serves(moving: PartitionInfo, goal: Goal) -> bool:
 async def _sized(
     session: Session, snapshot: pb.ClusterSnapshot, moves: list[Move]
 ) -> list[SizedMove]:
-    sources = {each.name: (each.topic, each.info.partition, each.info.leader) for each in moves}
+    sources = {move.name: (move.topic, move.info.partition, move.info.leader) for move in moves}
     sizes = await read_log_sizes(
-        session, snapshot, (sources[each.name] for each in moves if each.copies)
+        session, snapshot, (sources[move.name] for move in moves if move.copies)
     )
     return [
         SizedMove(
-            topic=each.topic,
-            partition=each.info.partition,
-            original_replicas=list(each.info.original_replicas or each.info.replicas),
-            target_replicas=list(each.target),
-            copy_bytes=total_size(sizes.get(sources[each.name]) for _ in each.copies),
+            topic=move.topic,
+            partition=move.info.partition,
+            original_replicas=list(move.info.original_replicas or move.info.replicas),
+            target_replicas=list(move.target),
+            copy_bytes=total_size(sizes.get(sources[move.name]) for _ in move.copies),
         )
-        for each in moves
+        for move in moves
     ]
 
 
 def _broker_changes(
     brokers: list[BrokerInfo], placement: list[tuple[int, ...]], plan: Plan
 ) -> list[BrokerChange]:
-    replicas = Counter(one for each in placement for one in each)
-    replicas_after = Counter(one for each in plan.placement for one in each)
-    leaders = Counter(each[0] for each in placement)
-    leaders_after = Counter(each[0] for each in plan.placement)
+    replicas = Counter(one for replicas in placement for one in replicas)
+    replicas_after = Counter(one for replicas in plan.placement for one in replicas)
+    leaders = Counter(replicas[0] for replicas in placement)
+    leaders_after = Counter(replicas[0] for replicas in plan.placement)
     return [
         BrokerChange(
-            broker_id=each.broker_id,
-            rack=each.rack or None,
-            replicas=replicas[each.broker_id],
-            replicas_after=replicas_after[each.broker_id],
-            preferred_leaders=leaders[each.broker_id],
-            preferred_leaders_after=leaders_after[each.broker_id],
+            broker_id=broker.broker_id,
+            rack=broker.rack or None,
+            replicas=replicas[broker.broker_id],
+            replicas_after=replicas_after[broker.broker_id],
+            preferred_leaders=leaders[broker.broker_id],
+            preferred_leaders_after=leaders_after[broker.broker_id],
         )
-        for each in sorted(brokers, key=lambda each: (each.rack, each.broker_id))
+        for broker in sorted(brokers, key=lambda broker: (broker.rack, broker.broker_id))
     ]
 
 
 def _warnings(
     brokers: list[BrokerInfo], goal: Goal, plan: Plan, *, is_throttled: bool
 ) -> Iterator[str]:
-    staying = [each for each in brokers if each.broker_id not in goal.drained]
-    if down := [each.broker_id for each in staying if not each.alive]:
+    staying = [broker for broker in brokers if broker.broker_id not in goal.drained]
+    if down := [broker.broker_id for broker in staying if not broker.alive]:
         yield f"brokers {down} are down. They get no replicas, and their partitions move only if they must."
-    rackless = [each.broker_id for each in staying if not each.rack]
+    rackless = [broker.broker_id for broker in staying if not broker.rack]
     if 0 < len(rackless) < len(staying):
         yield f"brokers {rackless} have no broker.rack, and count as one more rack."
     if narrowed := _in_fewer_racks(brokers, plan):
         yield f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a broker to each rack that loses its last one."
-    unable = {each.broker_id for each in brokers if THROTTLE_FEATURE not in each.features}
+    unable = {broker.broker_id for broker in brokers if THROTTLE_FEATURE not in broker.features}
     if is_throttled and any(unable.intersection((m.info.leader, *m.copies)) for m in plan.moves):
         yield f"brokers {sorted(unable)} are of an older release. Copies between them are not throttled."
     for topic, least in goal.min_insync_replicas.items():
@@ -229,14 +235,14 @@ def _warnings(
 
 def _in_fewer_racks(brokers: list[BrokerInfo], plan: Plan) -> list[TopicPartition]:
     """A lower replication factor alone does not count."""
-    racks = {each.broker_id: each.rack for each in brokers}
+    racks = {broker.broker_id: broker.rack for broker in brokers}
 
     def spread(replicas: tuple[int, ...]) -> int:
-        return len({racks.get(each, "") for each in replicas})
+        return len({racks.get(broker_id, "") for broker_id in replicas})
 
     return [
-        each.name
-        for each in plan.moves
-        if spread(each.target)
-        < min(len(each.target), spread(each.info.original_replicas or each.info.replicas))
+        move.name
+        for move in plan.moves
+        if spread(move.target)
+        < min(len(move.target), spread(move.info.original_replicas or move.info.replicas))
     ]

@@ -51,11 +51,11 @@ async def drain_brokers(
     goal = Goal(drained=_with_disk(brokers) | drained_brokers(snapshot))
     proposal = await propose(session, snapshot, goal, throttle)
     if apply:
-        for each in _with_disk(brokers):
-            await mark_drained(session.metadata, each, drained=True)
+        for broker_id in _with_disk(brokers):
+            await mark_drained(session.metadata, broker_id, drained=True)
         outcome = await carry_out(session, proposal, watcher)
         loads = await read_broker_loads(session, await session.metadata.snapshot(), sizes=False)
-        brokers = [each for each in loads if each.broker_id in broker_ids]
+        brokers = [load for load in loads if load.broker_id in broker_ids]
         if not (outcome.moving or outcome.errors):
             outcome = replace(outcome, errors=list(_late_replicas(brokers)))
     else:
@@ -70,8 +70,8 @@ async def keep_brokers(
     snapshot = await session.metadata.snapshot()
     kept = _with_disk(await _named(session, snapshot, broker_ids))
     marked = sorted(kept & drained_brokers(snapshot))
-    for each in marked if apply else ():
-        await mark_drained(session.metadata, each, drained=False)
+    for broker_id in marked if apply else ():
+        await mark_drained(session.metadata, broker_id, drained=False)
     cancelled = await cancel_moves(
         session,
         snapshot,
@@ -107,18 +107,18 @@ async def _named(
     session: Session, snapshot: pb.ClusterSnapshot, broker_ids: Sequence[int]
 ) -> list[BrokerLoad]:
     loads = await read_broker_loads(session, snapshot, sizes=False)
-    return [_find(loads, each) for each in dict.fromkeys(broker_ids)]
+    return [_find(loads, broker_id) for broker_id in dict.fromkeys(broker_ids)]
 
 
 def _with_disk(brokers: Sequence[BrokerLoad]) -> frozenset[int]:
-    return frozenset(each.broker_id for each in brokers if not each.stateless)
+    return frozenset(broker.broker_id for broker in brokers if not broker.stateless)
 
 
 def _find(loads: Sequence[BrokerLoad], broker_id: int) -> BrokerLoad:
-    for each in loads:
-        if each.broker_id == broker_id:
-            return each
-    known = shortened(str(sorted(each.broker_id for each in loads)))
+    for load in loads:
+        if load.broker_id == broker_id:
+            return load
+    known = shortened(str(sorted(load.broker_id for load in loads)))
     raise RemoteResourceNotFoundError(
         f"broker {broker_id} is not registered; the brokers are {known}",
         reason=ErrorReason.BROKER_NOT_FOUND,
@@ -127,7 +127,7 @@ def _find(loads: Sequence[BrokerLoad], broker_id: int) -> BrokerLoad:
 
 
 def _late_replicas(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
-    for each in brokers:
-        if each.replicas:
-            replicas = counted(each.replicas, "replica")
-            yield f"broker {each.broker_id} has got {replicas} meanwhile; run this again"
+    for broker in brokers:
+        if broker.replicas:
+            replicas = counted(broker.replicas, "replica")
+            yield f"broker {broker.broker_id} has got {replicas} meanwhile; run this again"

@@ -90,15 +90,21 @@ class Shares(ABC):
     def _level(self, load: Counter[int], tolerated: int, pick: _Pick) -> None:
         unsettled = list(self._brokers)
         while unsettled:
-            unsettled.sort(key=lambda each: (load[each], self._total[each], each))
-            takers = {each for each in unsettled if load[unsettled[-1]] - load[each] > tolerated}
+            unsettled.sort(
+                key=lambda broker_id: (load[broker_id], self._total[broker_id], broker_id)
+            )
+            takers = {
+                broker_id
+                for broker_id in unsettled
+                if load[unsettled[-1]] - load[broker_id] > tolerated
+            }
             if not takers:
                 return
             chain, reached = _chain(unsettled, takers, pick)
             for step in chain:
                 self.move(*step)
             if not chain:
-                unsettled = [each for each in unsettled if each not in reached]
+                unsettled = [broker_id for broker_id in unsettled if broker_id not in reached]
 
     def _pick_in(self, topic: str) -> _Pick:
         """Prefers free changes. It never returns to a draft that it has ruled out for a pair of brokers."""
@@ -137,7 +143,7 @@ class Shares(ABC):
         @cache
         def ranking(giver: int, taker: int) -> list[tuple[bool, int, str]]:
             topics = self._open[giver] if taker in takers(giver) else ()
-            return sorted(filter(None, (rank(each, giver, taker) for each in topics)))
+            return sorted(filter(None, (rank(topic, giver, taker) for topic in topics)))
 
         def pick(giver: int, taker: int) -> Draft | None:
             heap = ranking(giver, taker)

@@ -97,8 +97,10 @@ def topic(known: cluster_pb2.Topic) -> Document:
         "topic": known.name,
         "topic_id": known.topic_id,
         "partition_count": len(known.partitions),
-        "replication_factor": max((len(each.replicas) for each in known.partitions), default=0),
-        "leaderless_partitions": sum(each.leader < 0 for each in known.partitions),
+        "replication_factor": max(
+            (len(partition.replicas) for partition in known.partitions), default=0
+        ),
+        "leaderless_partitions": sum(partition.leader < 0 for partition in known.partitions),
         "tiered": known.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),
         "configs": dict(sorted(operator_configs(known.configs).items())),
@@ -220,7 +222,7 @@ def segment_state(state: int) -> str:
 def remote_totals(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> tuple[int, int]:
     """Number and bytes of the finished segments, duplicates included."""
     finished = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
-    sizes = [each.segment_size_bytes for each in segments if each.state == finished]
+    sizes = [segment.segment_size_bytes for segment in segments if segment.state == finished]
     return len(sizes), sum(sizes)
 
 

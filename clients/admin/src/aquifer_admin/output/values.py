@@ -13,9 +13,9 @@ def as_text(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, list):
-        return ",".join(as_text(each) for each in value) or "-"
+        return ",".join(as_text(element) for element in value) or "-"
     if isinstance(value, dict):
-        return " ".join(f"{key}={as_text(each)}" for key, each in value.items()) or "-"
+        return " ".join(f"{key}={as_text(element)}" for key, element in value.items()) or "-"
     return str(value)
 
 
@@ -23,7 +23,7 @@ def as_configs(configs: dict[str, str]) -> str:
     """Abridged if they exceed the limit, because laying out megabytes takes minutes."""
     if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
         return as_text(configs)
-    smallest = sorted(configs.items(), key=lambda each: len(each[1]))[: CONFIG_COUNT.most]
+    smallest = sorted(configs.items(), key=lambda pair: len(pair[1]))[: CONFIG_COUNT.most]
     shown = {
         key[:100]: value if len(value) <= 40 else f"{value[:40]}..." for key, value in smallest
     }

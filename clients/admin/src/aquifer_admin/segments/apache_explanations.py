@@ -62,10 +62,14 @@ class _Evidence:
 
     def failure(self, task: int) -> kafka_pb2.ReportedFailure | None:
         failures = self.log.reported.state.failures if self.log.reported else ()
-        return next((each for each in failures if each.task == task), None)
+        return next((failure for failure in failures if failure.task == task), None)
 
     def holding(self, offset: int) -> list[_Segment]:
-        return [each for each in self.segments if each.start_offset <= offset <= each.end_offset]
+        return [
+            segment
+            for segment in self.segments
+            if segment.start_offset <= offset <= segment.end_offset
+        ]
 
 
 async def explain_apache(
@@ -81,8 +85,8 @@ async def explain_apache(
     Raises:
         RemoteResourceNotFoundError: metadata does not have the segment.
     """
-    answers = await in_parallel(_explain(session, topic, each, offset, segment) for each in logs)
-    return [one for each in answers for one in each]
+    answers = await in_parallel(_explain(session, topic, log, offset, segment) for log in logs)
+    return [one for answer in answers for one in answer]
 
 
 async def _explain(
@@ -104,16 +108,19 @@ async def _explain(
     elif offset is not None:
         chosen = facts.holding(offset)
     else:
-        chosen = [each for each in segments if each.state != FINISHED][:_MOST_UNFINISHED]
-        chosen += [each for each in segments if each.state == FINISHED][:1]
-    remote = [replace(_not_deleted(facts, each), segment_id=each.segment_id.id) for each in chosen]
+        chosen = [segment for segment in segments if segment.state != FINISHED][:_MOST_UNFINISHED]
+        chosen += [segment for segment in segments if segment.state == FINISHED][:1]
+    remote = [
+        replace(_not_deleted(facts, segment), segment_id=segment.segment_id.id)
+        for segment in chosen
+    ]
     if log.offsets is None:
         text = "no broker reports that it leads the partition; see `aquifer status`"
         return [facts.answer("STILL_LOCAL", "LEADER_UNKNOWN", text, range(0)), *remote]
     local = [
-        each
-        for each in _still_local(facts)
-        if offset is None or each.start_offset <= offset <= (each.end_offset or 0)
+        segment
+        for segment in _still_local(facts)
+        if offset is None or segment.start_offset <= offset <= (segment.end_offset or 0)
     ]
     if offset is None and offsets.log_start_offset < offsets.local_log_start_offset:
         offset = offsets.log_start_offset
@@ -152,7 +159,7 @@ def _copied(facts: _Evidence, offset: int) -> tuple[str, str]:
             f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}",
         )
     limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
-    if any(_is_due(facts, each, limit, local_bytes) for each in facts.holding(offset)):
+    if any(_is_due(facts, segment, limit, local_bytes) for segment in facts.holding(offset)):
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
         return "LOCAL_RETENTION_DUE", text
     return "LOCAL_RETENTION_NOT_REACHED", f"it is remote, and local retention is {limit.text}"
@@ -170,7 +177,7 @@ def _rolled(facts: _Evidence, offset: int) -> tuple[str, str]:
             "METADATA_UNREACHABLE",
             "the plugin is still loading the partition's segment metadata",
         )
-    if any(each.state == _COPYING for each in facts.holding(offset)):
+    if any(segment.state == _COPYING for segment in facts.holding(offset)):
         return "COPYING", f"the first of {waits} is being uploaded"
     if log.last_stable_offset < log.active_offset:
         return (
@@ -231,7 +238,7 @@ def _age_ms(facts: _Evidence, segment: _Segment) -> int:
 
 async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanation:
     log, at = facts.offsets, range(offset, offset + 1)
-    held = [each for each in facts.holding(offset) if each.state == FINISHED]
+    held = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
     if offset < log.log_start_offset:
         reason, text = "BELOW_LOG_START", f"the log starts at {log.log_start_offset}"
     elif offset >= facts.log.end_offset:

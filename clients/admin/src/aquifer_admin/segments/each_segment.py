@@ -79,7 +79,7 @@ async def each_segment(
         return None if is_bad(result) and await is_excused(metadata) else result
 
     processed, failed = await in_turn(segments, done)
-    results = [each for each in processed if each is not None]
+    results = [outcome for outcome in processed if outcome is not None]
     return Outcomes(
         results=results,
         deleted=deleted,

@@ -60,7 +60,7 @@ async def read_explanations(
         return [explanation(where.partition, each) for each in answer.explanations]
 
     answers = await in_parallel(map(explain, partitions))
-    return [one for each in answers for one in each]
+    return [one for answer in answers for one in answer]
 
 
 def explanation(partition: int, answer: manager_pb2.Explanation) -> Explanation:

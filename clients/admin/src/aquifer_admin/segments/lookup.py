@@ -29,7 +29,7 @@ async def finished_segments(
     peer = session.metadata
     found = await locate_partitions(session, topic, partition, topic_id)
     listings = await read_segments_of_all(peer, found)
-    return [each for listing in listings for each in listing if each.state == FINISHED]
+    return [segment for listing in listings for segment in listing if segment.state == FINISHED]
 
 
 async def find_segment(
@@ -48,7 +48,7 @@ async def find_segment(
         where: partition_pb2.TopicIdPartition,
     ) -> segment_pb2.RemoteLogSegmentMetadata | None:
         listing = await read_segments(peer, where)
-        return next((each for each in listing if each.segment_id.id == segment_id), None)
+        return next((segment for segment in listing if segment.segment_id.id == segment_id), None)
 
     searched = await _partitions_to_search(session, topic, partition)
     for found in await in_parallel(search(where) for where in searched):

@@ -32,7 +32,9 @@ class Switched:
     @property
     def is_done(self) -> bool:
         """A partition of a paused topic stays paused until the topic is resumed."""
-        return not self.untold and all(each.state.paused is self.paused for each in self.partitions)
+        return not self.untold and all(
+            partition.state.paused is self.paused for partition in self.partitions
+        )
 
 
 class _Scope(NamedTuple):
@@ -100,14 +102,14 @@ async def _named(
 
 async def _left_behind(session: Session, topic: str, partition: int | None) -> _Scope:
     """Pauses of a topic that no longer exists."""
-    left = [each for each in await read_pauses(session) if each.topic == topic]
+    left = [pause for pause in await read_pauses(session) if pause.topic == topic]
     return _Scope(
         [
-            each.partition
-            for each in left
-            if each.HasField("partition") and partition in (None, each.partition.partition)
+            pause.partition
+            for pause in left
+            if pause.HasField("partition") and partition in (None, pause.partition.partition)
         ],
-        [each.topic for each in left if not each.HasField("partition") and partition is None],
+        [pause.topic for pause in left if not pause.HasField("partition") and partition is None],
     )
 
 
@@ -128,14 +130,16 @@ async def _switch(
             return manager, error
 
     answers = await in_parallel(map(attempt, session.managers))
-    untold = [(each.address, error) for each, error in answers if isinstance(error, AquiferError)]
-    reached = {each: durable for each, durable in answers if isinstance(durable, bool)}
+    untold = [
+        (manager.address, error) for manager, error in answers if isinstance(error, AquiferError)
+    ]
+    reached = {manager: durable for manager, durable in answers if isinstance(durable, bool)}
     if not reached:
         raise untold[0][1]
     states = await read_partitions(session, topic, list(reached))
     return Switched(
         paused=paused,
         durable=all(reached.values()),
-        partitions=[each for each in states if partition in (None, each.name[1])],
+        partitions=[state for state in states if partition in (None, state.name[1])],
         untold=untold,
     )

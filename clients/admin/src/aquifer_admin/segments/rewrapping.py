@@ -44,4 +44,4 @@ async def rewrap_segments(
             is_rewrapped=answer.is_rewrapped,
         )
 
-    return await each_segment(session, segments, rewrap, is_bad=lambda each: bool(each.error))
+    return await each_segment(session, segments, rewrap, is_bad=lambda result: bool(result.error))

@@ -34,7 +34,7 @@ async def verify_segments(
             segment's stored size is known only once it is read.
         shallow: only checks that the objects exist.
     """
-    done, total = 0, sum(each.segment_size_bytes for each in segments)
+    done, total = 0, sum(segment.segment_size_bytes for segment in segments)
     on_progress(done, total)
 
     async def verify(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Verified:
@@ -58,4 +58,6 @@ async def verify_segments(
             findings.append(storage_pb2.VerifyFinding(part="manifest", message=error.message))
         return Verified(segment=metadata, verified_bytes=verified, findings=findings)
 
-    return await each_segment(session, segments, verify, is_bad=lambda each: bool(each.findings))
+    return await each_segment(
+        session, segments, verify, is_bad=lambda result: bool(result.findings)
+    )

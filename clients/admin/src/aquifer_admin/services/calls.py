@@ -51,7 +51,7 @@ class Stream(Generic[P, Req, Res]):
     async def __call__(self, /, *args: P.args, **fields: P.kwargs) -> list[Res]:
         """All responses."""
         async with self.open(*args, **fields) as responses:
-            return [each async for each in responses]
+            return [response async for response in responses]
 
     def open(self, /, *args: P.args, **fields: P.kwargs) -> aclosing[AsyncGenerator[Res, None]]:
         """The responses as they arrive. Leaving the block ends the call."""

@@ -330,6 +330,6 @@ class Metadata(Peer):
 
 
 def _is_replica(snapshot: cluster_metadata_pb2.ClusterSnapshot) -> bool:
-    return any(READ_REPLICA_FEATURE in each.features for each in snapshot.brokers) or any(
-        READ_REPLICA_OF in each.configs for each in snapshot.topics[:1]
+    return any(READ_REPLICA_FEATURE in broker.features for broker in snapshot.brokers) or any(
+        READ_REPLICA_OF in topic.configs for topic in snapshot.topics[:1]
     )

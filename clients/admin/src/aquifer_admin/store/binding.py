@@ -41,7 +41,9 @@ async def adopt_store(session: Session, typed: str, *, force: bool = False) -> A
     previous_location = previous.location if previous else None
     replicas = session.storage_replicas
     answers = await asyncio.gather(*map(_location_of, replicas))
-    served = {each.address: found for each, found in zip(replicas, answers, strict=True) if found}
+    served = {
+        replica.address: found for replica, found in zip(replicas, answers, strict=True) if found
+    }
     location = (
         complete_location(typed) if force else choose_location(typed, served, previous_location)
     )

@@ -37,7 +37,9 @@ class KeyUsage:
 
     def needs(self, key_id: str) -> bool:
         """Whether the key must be kept."""
-        return key_id in self.active or any(each.key_id == key_id for each in self.references)
+        return key_id in self.active or any(
+            reference.key_id == key_id for reference in self.references
+        )
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
@@ -52,9 +54,9 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
     advance = progress("reading manifests", None)
     storage = await _newest_replica(session)
     async with storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
-        async for each in references:
-            counts[each.key_id, each.kind] += 1
-            examples.setdefault((each.key_id, each.kind), each.object_key)
+        async for reference in references:
+            counts[reference.key_id, reference.kind] += 1
+            examples.setdefault((reference.key_id, reference.kind), reference.object_key)
             advance(1)
     return KeyUsage(
         active=sorted(active | await _active_keys(session)),
@@ -78,7 +80,7 @@ async def rewrap_key(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
     stored = await stored_segments(session, "", _WHOLE_STORE_S)
-    segments = [each.metadata for each in stored if each.key_id == key_id]
+    segments = [segment.metadata for segment in stored if segment.key_id == key_id]
     outcomes = await rewrap_segments(session, segments, progress)
     storage = await _newest_replica(session)
     try:

@@ -26,10 +26,10 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
     if typed in served.values():
         return typed
     if served:
-        meant = {each for each in served.values() if _means(typed, each)}
+        meant = {location for location in served.values() if _means(typed, location)}
         if len(meant) == 1:
             return meant.pop()
-        theirs = ", ".join(f"{address} has {each}" for address, each in served.items())
+        theirs = ", ".join(f"{address} has {location}" for address, location in served.items())
         raise _refusal(
             f"no storage service that answers has exactly {quotable(typed)}: {theirs}. Give one of these,"
             " or add --force to adopt the store of a service that is stopped; those on other stores then stop copying and deleting"

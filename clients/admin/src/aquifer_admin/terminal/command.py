@@ -189,7 +189,7 @@ def command(
         functools.update_wrapper(run, function)
         parameters = [*own, *_parameters(options_given)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-        run.__annotations__ = {each.name: each.annotation for each in parameters}
+        run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         app.command(name)(run)
         return function
 

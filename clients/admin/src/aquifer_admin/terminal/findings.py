@@ -16,20 +16,21 @@ _MAX_LINES: Final = 20
 def finding_documents(findings: Iterable[Finding]) -> list[Document]:
     """For the JSON output."""
     return [
-        asdict(each)
+        asdict(finding)
         | {
             "partitions": [
-                {"topic": topic, "partition": number} for topic, number in each.partitions
+                {"topic": topic, "partition": number} for topic, number in finding.partitions
             ]
         }
-        for each in findings
+        for finding in findings
     ]
 
 
 def finding_lines(findings: Sequence[Finding]) -> list[str]:
     """For the terminal."""
     lines = [
-        f"{each.severity.capitalize()}: {each.text} [{each.code}]" for each in findings[:_MAX_LINES]
+        f"{finding.severity.capitalize()}: {finding.text} [{finding.code}]"
+        for finding in findings[:_MAX_LINES]
     ]
     if len(findings) > _MAX_LINES:
         lines.append(f"{len(findings) - _MAX_LINES} more findings are listed in the JSON output.")
@@ -38,7 +39,7 @@ def finding_lines(findings: Sequence[Finding]) -> list[str]:
 
 def with_audit(report: Report, findings: Sequence[Finding]) -> Report:
     """Adds findings to the report of a command that has done its work. Only a certain loss makes it fail."""
-    is_lost = any(each.is_error and each.code in LOSSES for each in findings)
+    is_lost = any(finding.is_error and finding.code in LOSSES for finding in findings)
     return replace(
         report,
         document=report.document

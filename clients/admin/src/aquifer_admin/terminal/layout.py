@@ -54,21 +54,25 @@ class FittedTable:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         widths = self._plan(options.max_width)
-        below = [each for each in range(len(self._headings)) if each not in widths]
-        titles = {each: textwrap.wrap(self._headings[each].text, widths[each]) for each in widths}
+        below = [column for column in range(len(self._headings)) if column not in widths]
+        titles = {
+            width: textwrap.wrap(self._headings[width].text, widths[width]) for width in widths
+        }
         height = max(map(len, titles.values()))
-        padded = {each: Cell([""] * (height - len(text)) + text) for each, text in titles.items()}
+        padded = {
+            column: Cell([""] * (height - len(text)) + text) for column, text in titles.items()
+        }
         yield from self._lines(padded, widths, _HEADER)
         for row in self._rows:
-            cells = {each: row[each] for each in widths}
+            cells = {width: row[width] for width in widths}
             if any(cell_len(line) > widths[0] for line in row[0].lines):
                 yield Text("\n".join(row[0].lines), _BAD if row[0].is_bad else "", overflow="fold")
                 cells[0] = Cell([])
-            for each, cell in cells.items():
-                if self._headings[each].wraps and self._widest[each] > widths[each]:
-                    cells[each] = _wrapped(console, cell, widths[each])
+            for column, cell in cells.items():
+                if self._headings[column].wraps and self._widest[column] > widths[column]:
+                    cells[column] = _wrapped(console, cell, widths[column])
             yield from self._lines(cells, widths)
-            if rest := [self._labelled(each, row[each]) for each in below if _has_value(row[each])]:
+            if rest := [self._labelled(line, row[line]) for line in below if _has_value(row[line])]:
                 text = Text(_GAP, overflow="fold").join(rest)
                 if COMMAND_START in text.plain:
                     for line in wrapped(text.plain, options.max_width - _INDENT):
@@ -86,7 +90,7 @@ class FittedTable:
                     return widths
             if widest[0] > _WIDEST_NAME:
                 names = (cell_len(line) for row in self._rows for line in row[0].lines)
-                widest[0] = max((each for each in names if each <= _WIDEST_NAME), default=0)
+                widest[0] = max((name for name in names if name <= _WIDEST_NAME), default=0)
             elif len(kept) == 1:
                 return {0: max(1, width)}
             else:
@@ -101,22 +105,23 @@ class FittedTable:
         self, kept: Sequence[int], widest: Sequence[int], width: int, *, split_headings: bool
     ) -> dict[int, int] | None:
         widths, wanted = {}, {}
-        for each in kept:
-            heading = self._headings[each]
+        for column in kept:
+            heading = self._headings[column]
             words = heading.text.split() if split_headings else [heading.text]
             least = max([1, *map(cell_len, words)])
-            widths[each] = wanted[each] = max(least, widest[each])
-            if heading.wraps and each:
-                widths[each] = max(least, min(widest[each], _NARROWEST_TEXT))
+            widths[column] = wanted[column] = max(least, widest[column])
+            if heading.wraps and column:
+                widths[column] = max(least, min(widest[column], _NARROWEST_TEXT))
         spare = width - sum(widths.values()) - len(_GAP) * (len(kept) - 1)
         if spare < 0:
             return None
         short = sorted(
-            (each for each in kept if wanted[each] > widths[each]), key=lambda each: wanted[each]
+            (column for column in kept if wanted[column] > widths[column]),
+            key=lambda column: wanted[column],
         )
-        for done, each in enumerate(short):
-            added = min(wanted[each] - widths[each], spare // (len(short) - done))
-            widths[each] += added
+        for done, column in enumerate(short):
+            added = min(wanted[column] - widths[column], spare // (len(short) - done))
+            widths[column] += added
             spare -= added
         return widths
 
@@ -125,9 +130,9 @@ class FittedTable:
     ) -> Iterator[Segment]:
         for texts in zip_longest(*(cell.lines for cell in cells.values()), fillvalue=""):
             pending = ""
-            for (each, cell), text in zip(cells.items(), texts, strict=True):
-                padding = " " * (widths[each] - cell_len(text))
-                before, after = (padding, "") if self._headings[each].is_right else ("", padding)
+            for (column, cell), text in zip(cells.items(), texts, strict=True):
+                padding = " " * (widths[column] - cell_len(text))
+                before, after = (padding, "") if self._headings[column].is_right else ("", padding)
                 pending += before
                 if text:
                     yield Segment(pending)
@@ -142,11 +147,11 @@ class FittedTable:
 
 
 def _wrapped(console: Console, cell: Cell, width: int) -> Cell:
-    if any(COMMAND_START in each for each in cell.lines):
+    if any(COMMAND_START in line for line in cell.lines):
         return Cell([line for each in cell.lines for line in wrapped(each, width)], cell.is_bad)
     lines = Text("\n".join(cell.lines)).wrap(console, width, overflow="fold")
-    return Cell([each.plain.rstrip() for each in lines], cell.is_bad)
+    return Cell([line.plain.rstrip() for line in lines], cell.is_bad)
 
 
 def _has_value(cell: Cell) -> bool:
-    return any(each not in ("", "-") for each in cell.lines)
+    return any(line not in ("", "-") for line in cell.lines)

@@ -38,7 +38,7 @@ def moves_report(proposal: Proposal, outcome: Outcome, *notes: str) -> Report:
     parts: list[RenderableType] = [
         *plan_tables(moves, brokers),
         *moving_tables("Moves in progress", moving),
-        *(f"Warning: {each}" for each in proposal.warnings),
+        *(f"Warning: {warning}" for warning in proposal.warnings),
         *(_result(proposal, outcome) if outcome.applied else _forecast(proposal, outcome)),
         *notes,
     ]
@@ -80,13 +80,13 @@ def progress_of_moves(moving: Sequence[MoveInProgress]) -> Iterator[OnProgress]:
             "If you interrupt, the moves continue; run the command again to resume.",
             file=sys.stderr,
         )
-    total_bytes = total_size(each.remaining_bytes for each in moving)
+    total_bytes = total_size(move.remaining_bytes for move in moving)
     total = total_bytes or len(moving)
     with progress_by_bytes() if total_bytes else progress_by_count() as progress:
         task = progress.add_task("Moving", total=total)
 
         def show(left: Sequence[MoveInProgress]) -> None:
-            rest = sum(each.remaining_bytes or 0 for each in left) if total_bytes else len(left)
+            rest = sum(move.remaining_bytes or 0 for move in left) if total_bytes else len(left)
             description = f"Moving {counted(len(left), 'partition')}"
             progress.update(task, completed=max(0, total - rest), description=description)
 

@@ -32,7 +32,7 @@ def read_password(file: str | None) -> str:
         if len(data) > _MOST_BYTES:
             raise ValueError(f"it has more than {_MOST_BYTES} bytes; give only the password")
         lines = re.split(r"[\r\n]", as_utf8(data).decode().removesuffix("\x1a"))
-        password, *more = [each for each in lines if each.strip()] or [""]
+        password, *more = [line for line in lines if line.strip()] or [""]
         if more:
             raise ValueError("there are several lines; give only the password")
         return _checked(password)

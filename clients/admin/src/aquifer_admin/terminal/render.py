@@ -79,8 +79,8 @@ def table(
     if not rows:
         return Text(escaped(f"{title}: none"))
     headings = [
-        Heading(text=escaped(each.header), is_right=each.justify == "right", wraps=each.wraps)
-        for each in columns
+        Heading(text=escaped(column.header), is_right=column.justify == "right", wraps=column.wraps)
+        for column in columns
     ]
     cells = [[_cell(column, row[column.key]) for column in columns] for row in rows]
     return Group(
@@ -182,7 +182,7 @@ def _progress(*amounts: ProgressColumn) -> Iterator[Progress]:
 def _cell(column: Column, value: Any) -> Cell:
     shown = column.show(value)
     lines = [shown] if isinstance(shown, str) else shown
-    return Cell([escaped(each) for each in lines], column.bad(value))
+    return Cell([escaped(line) for line in lines], column.bad(value))
 
 
 def _console(*, stderr: bool) -> Console:

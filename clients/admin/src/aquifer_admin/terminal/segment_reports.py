@@ -36,7 +36,7 @@ _VERIFIED = (
     Column(
         key="findings",
         header="FINDINGS",
-        show=lambda findings: [_finding_line(each) for each in findings] or "intact",
+        show=lambda findings: [_finding_line(finding) for finding in findings] or "intact",
         wraps=True,
         bad=bool,
     ),
@@ -54,13 +54,13 @@ def verified_report(outcomes: Outcomes[Verified]) -> Report:
     """Exits with 1 for a finding or an error."""
     rows = [
         {
-            **documents.segment(each.segment),
-            "verified_bytes": each.verified_bytes,
-            "findings": list(map(documents.finding, each.findings)),
+            **documents.segment(result.segment),
+            "verified_bytes": result.verified_bytes,
+            "findings": list(map(documents.finding, result.findings)),
         }
-        for each in outcomes.results
+        for result in outcomes.results
     ]
-    total = sum(each.verified_bytes for each in outcomes.results)
+    total = sum(result.verified_bytes for result in outcomes.results)
     return _report("Verified", _VERIFIED, rows, outcomes, verified_bytes=total)
 
 
@@ -68,25 +68,25 @@ def rewrapped_report(outcomes: Outcomes[Rewrapped]) -> Report:
     """Exits with 1 if a segment could not be rewrapped."""
     rows = [
         {
-            **documents.segment(each.segment),
-            "previous_key_id": each.previous_key_id,
-            "key_id": each.key_id,
-            "is_rewrapped": each.is_rewrapped,
-            "error": each.error,
+            **documents.segment(result.segment),
+            "previous_key_id": result.previous_key_id,
+            "key_id": result.key_id,
+            "is_rewrapped": result.is_rewrapped,
+            "error": result.error,
         }
-        for each in outcomes.results
+        for result in outcomes.results
     ]
-    total = sum(each.is_rewrapped for each in outcomes.results)
+    total = sum(result.is_rewrapped for result in outcomes.results)
     return _report("Rewrapped", _REWRAPPED, rows, outcomes, rewrapped=total)
 
 
 def warmed_report(outcomes: Outcomes[Warmed]) -> Report:
     """Exits with 1 for an error."""
     rows = [
-        {**documents.segment(each.segment), "warmed_bytes": each.warmed_bytes}
-        for each in outcomes.results
+        {**documents.segment(result.segment), "warmed_bytes": result.warmed_bytes}
+        for result in outcomes.results
     ]
-    total = sum(each.warmed_bytes for each in outcomes.results)
+    total = sum(result.warmed_bytes for result in outcomes.results)
     return _report("Warmed", _WARMED, rows, outcomes, warmed_bytes=total)
 
 

@@ -61,14 +61,14 @@ async def alter_topic(
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
     notices = await read_disk_notices(metadata, name, settings.configs)
-    if not validate_only and any(each.key == DISKLESS_MODE for each in changes):
+    if not validate_only and any(change.key == DISKLESS_MODE for change in changes):
         notices += await _conversion_notices(metadata, name)
     return Alteration(extended=extended, settings=settings, notices=notices)
 
 
 async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
     topics = (await metadata.snapshot()).topics
-    if not any(each.name == name and conversion_of(each.configs) for each in topics):
+    if not any(topic.name == name and conversion_of(topic.configs) for topic in topics):
         return ()
     return (
         f"{name} is being converted; `aquifer why {shell_arguments(name)}` shows what is pending.",

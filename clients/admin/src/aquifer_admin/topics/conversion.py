@@ -37,12 +37,12 @@ async def read_conversion(metadata: Metadata, topic: cluster_pb2.Topic) -> Conve
     for found in await metadata.list_conversions(topic_id=topic.topic_id):
         pending = [
             PendingStep(
-                partition=each.partition if each.HasField("partition") else None,
-                reason=each.reason,
-                text=each.text,
-                for_ms=each.for_ms,
+                partition=pending.partition if pending.HasField("partition") else None,
+                reason=pending.reason,
+                text=pending.text,
+                for_ms=pending.for_ms,
             )
-            for each in found.pending
+            for pending in found.pending
         ]
         return ConversionState(phase=found.phase, attempt=found.attempt, pending=pending)
     return None
@@ -52,7 +52,11 @@ async def read_stuck_conversions(
     metadata: Metadata, snapshot: cluster_pb2.ClusterSnapshot
 ) -> list[Finding]:
     """One finding for each."""
-    if not any(conversion_of(each.configs) for each in snapshot.topics):
+    if not any(conversion_of(topic.configs) for topic in snapshot.topics):
         return []
     listed = await metadata.list_conversions()
-    return [finding_from_pb(each.finding) for each in listed if each.HasField("finding")]
+    return [
+        finding_from_pb(conversion.finding)
+        for conversion in listed
+        if conversion.HasField("finding")
+    ]

@@ -77,7 +77,9 @@ async def _ask_brokers(
     session: Session, settings: ClientSettings, snapshot: pb.ClusterSnapshot, keys: Collection[str]
 ) -> dict[str, int]:
     """The highest values of the running brokers. As in the service, stateless ones do not decide on replicas."""
-    stateless = {each.broker_id for each in snapshot.brokers if STATELESS_FEATURE in each.features}
+    stateless = {
+        broker.broker_id for broker in snapshot.brokers if STATELESS_FEATURE in broker.features
+    }
     resource = {"resource_type": _BROKER_RESOURCE, "configuration_keys": sorted(keys)}
     async with connect(session, settings) as cluster:
         responses = await in_parallel(
@@ -87,10 +89,10 @@ async def _ask_brokers(
             for n, address in cluster.brokers.items()
         )
     highest = dict.fromkeys(keys, 1)
-    for [result] in (each.results for each in responses):
+    for [result] in (response.results for response in responses):
         if result.error_code:
             raise refusal(f"broker {result.resource_name}", result.error_code, result.error_message)
-        for each in result.configs:
-            if each.name == NUM_PARTITIONS or int(result.resource_name) not in stateless:
-                highest[each.name] = max(highest[each.name], int(each.value))
+        for config in result.configs:
+            if config.name == NUM_PARTITIONS or int(result.resource_name) not in stateless:
+                highest[config.name] = max(highest[config.name], int(config.value))
     return highest

@@ -73,15 +73,15 @@ class Trash:
     def segments_by_topic(self) -> list[DeletedSegments]:
         """Totals over the partitions, the latest deletion first."""
         groups = defaultdict(list)
-        for each in self.segments:
-            groups[each.topic, each.topic_id, each.reason, each.is_own].append(each)
-        return sorted(map(_total, groups.values()), key=lambda each: -each.last_deleted_ms)
+        for row in self.segments:
+            groups[row.topic, row.topic_id, row.reason, row.is_own].append(row)
+        return sorted(map(_total, groups.values()), key=lambda total: -total.last_deleted_ms)
 
     @property
     def stored_bytes(self) -> int:
         """What this cluster's part takes in the bucket. Deleted topics count with their size before compression."""
-        return sum(each.size_bytes for each in self.topics) + sum(
-            each.stored_bytes for each in self.segments if each.is_own
+        return sum(topic.size_bytes for topic in self.topics) + sum(
+            row.stored_bytes for row in self.segments if row.is_own
         )
 
 
@@ -112,20 +112,20 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
     pages = await metadata.list_trashed_topics(topic=name, with_sizes=True)
     found = (
         DeletedTopic(
-            topic=each.name,
-            topic_id=each.topic_id,
-            partitions=each.partitions,
-            groups=each.groups,
-            segments=each.segments,
-            size_bytes=each.size_bytes,
-            deleted_ms=each.deleted_ms,
-            kept_until_ms=each.kept_until_ms,
-            restored_from=each.restored_from or None,
+            topic=topic.name,
+            topic_id=topic.topic_id,
+            partitions=topic.partitions,
+            groups=topic.groups,
+            segments=topic.segments,
+            size_bytes=topic.size_bytes,
+            deleted_ms=topic.deleted_ms,
+            kept_until_ms=topic.kept_until_ms,
+            restored_from=topic.restored_from or None,
         )
         for page in pages
-        for each in page.topics
+        for topic in page.topics
     )
-    return sorted(found, key=lambda each: -each.deleted_ms)
+    return sorted(found, key=lambda topic: -topic.deleted_ms)
 
 
 async def read_trash(session: Session, name: str = "") -> Trash:
@@ -145,18 +145,18 @@ async def read_trash(session: Session, name: str = "") -> Trash:
             ) from error
         raise
     own = cluster_digest(state.cluster_id)
-    segments = [_segments(each, own) for page in pages for each in page.entries]
-    segments.sort(key=lambda each: (each.topic, each.topic_id, each.partition, each.start_offset))
+    segments = [_segments(entry, own) for page in pages for entry in page.entries]
+    segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
     return Trash(state=state, topics=topics, segments=segments)
 
 
 async def hint_for(metadata: Metadata, name: str) -> str | None:
     """Returns a clause about the latest deleted topic of a name, if the trash has one."""
-    for each in await read_deleted_topics(metadata, name):
+    for topic in await read_deleted_topics(metadata, name):
         return (
-            f"topic {name!r} with id {each.topic_id} and {counted(each.partitions, 'partition')} was deleted at"
-            f" {as_time(each.deleted_ms)}; `aquifer trash restore {shell_arguments(name)}` brings it back"
-            f" until {as_time(each.kept_until_ms)}"
+            f"topic {name!r} with id {topic.topic_id} and {counted(topic.partitions, 'partition')} was deleted at"
+            f" {as_time(topic.deleted_ms)}; `aquifer trash restore {shell_arguments(name)}` brings it back"
+            f" until {as_time(topic.kept_until_ms)}"
         )
     return None
 
@@ -186,12 +186,12 @@ def _total(rows: Sequence[DeletedSegments]) -> DeletedSegments:
         partition=None,
         reason=rows[0].reason,
         is_own=rows[0].is_own,
-        segments=sum(each.segments for each in rows),
-        stored_bytes=sum(each.stored_bytes for each in rows),
-        offsets=sum(each.offsets for each in rows),
+        segments=sum(row.segments for row in rows),
+        stored_bytes=sum(row.stored_bytes for row in rows),
+        offsets=sum(row.offsets for row in rows),
         start_offset=None,
         end_offset=None,
-        first_deleted_ms=min(each.first_deleted_ms for each in rows),
-        last_deleted_ms=max(each.last_deleted_ms for each in rows),
-        kept_until_ms=min(each.kept_until_ms for each in rows),
+        first_deleted_ms=min(row.first_deleted_ms for row in rows),
+        last_deleted_ms=max(row.last_deleted_ms for row in rows),
+        kept_until_ms=min(row.kept_until_ms for row in rows),
     )

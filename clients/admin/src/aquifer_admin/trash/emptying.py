@@ -17,11 +17,9 @@ def to_erase(trash: Trash, topic_id: str | None) -> Trash:
     """Returns the part of a listing that may be erased. Another cluster's segments are included only by their topic id."""
     return replace(
         trash,
-        topics=[each for each in trash.topics if topic_id in (None, each.topic_id)],
+        topics=[topic for topic in trash.topics if topic_id in (None, topic.topic_id)],
         segments=[
-            each
-            for each in trash.segments
-            if (each.topic_id == topic_id if topic_id else each.is_own)
+            row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
         ],
     )
 
@@ -33,10 +31,10 @@ async def erase(
 
     Managers and brokers erase the records of deleted topics afterwards.
     """
-    ids = [each.topic_id for each in chosen.topics]
+    ids = [topic.topic_id for topic in chosen.topics]
     for start in range(0, len(ids), _TOPICS_A_CALL):
         await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
-    for topic in (each for each in chosen.topics if each.restored_from):
+    for topic in (topic for topic in chosen.topics if topic.restored_from):
         await _erase_unrecorded(session, topic)
     if not chosen.segments:
         return 0, 0
@@ -44,7 +42,7 @@ async def erase(
         topic=name,
         topic_id=topic_id or "",
         cluster_digest="" if topic_id else cluster_digest(chosen.state.cluster_id),
-        deleted_until_ms=max(each.last_deleted_ms for each in chosen.segments),
+        deleted_until_ms=max(row.last_deleted_ms for row in chosen.segments),
     )
     return erased.segments, erased.stored_bytes
 
@@ -55,4 +53,4 @@ async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:
     if any(each.topic_id == topic.topic_id for each in (await session.metadata.snapshot()).topics):
         return  # The restore has finished since the trash was listed.
     delete = session.storage.delete_log_segment_data
-    await in_parallel(delete(metadata=each.metadata) for each in stored)
+    await in_parallel(delete(metadata=segment.metadata) for segment in stored)

@@ -61,7 +61,7 @@ class LogOutline:
         """Returns the log start once retention has applied a limit."""
         start, surplus = (
             self.start_offset,
-            sum(each.size_bytes for each in self.spans) - limit.size_bytes,
+            sum(span.size_bytes for span in self.spans) - limit.size_bytes,
         )
         for span in self.spans:
             surplus -= span.size_bytes
@@ -126,8 +126,8 @@ async def change_text(
 ) -> str | None:
     """Returns what a change of configs deletes at once; None if nothing. A change that will be refused deletes nothing."""
     snapshot = await session.metadata.snapshot()
-    topic = next((each for each in snapshot.topics if each.name == name), None)
-    if topic is None or not any(_DELETING_KEYS.fullmatch(each.key) for each in changes):
+    topic = next((topic for topic in snapshot.topics if topic.name == name), None)
+    if topic is None or not any(_DELETING_KEYS.fullmatch(change.key) for change in changes):
         return None
     try:
         checked = await session.metadata.alter_configs(
@@ -149,13 +149,13 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
     try:
         snapshot = await session.metadata.snapshot()
         losses = [
-            await loss_by_deletion(session, snapshot, each)
-            for each in snapshot.topics
-            if each.name in names
+            await loss_by_deletion(session, snapshot, topic)
+            for topic in snapshot.topics
+            if topic.name in names
         ]
     except AquiferError as error:
         return [f"The records could not be counted: {error.message}."]
-    return [text for each in losses if (text := each.text)]
+    return [text for loss in losses if (text := loss.text)]
 
 
 async def _loss_by_change(
@@ -209,7 +209,7 @@ async def loss_by_deletion(
     logs, unknown = await _read_logs(
         session, snapshot, topic, is_tiered=settings[REMOTE_STORAGE_ENABLE]
     )
-    total = sum(each.end_offset - each.start_offset for each in logs)
+    total = sum(log.end_offset - log.start_offset for log in logs)
     grace_ms = await _grace_ms(session, topic.name, settings)
     return Loss(
         topic=topic.name,
@@ -251,19 +251,21 @@ async def _read_logs(
             unknown.add(where.partition)
             return []
         return [
-            each
-            for each in found
-            if each.state == segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+            segment
+            for segment in found
+            if segment.state == segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
         ]
 
     remote = await in_parallel(map(read_remote, partitions))
-    addresses = {each.broker_id: each.broker_log_address for each in snapshot.brokers if each.alive}
-    leaders = {each.partition: each.leader for each in topic.partitions}
+    addresses = {
+        broker.broker_id: broker.broker_log_address for broker in snapshot.brokers if broker.alive
+    }
+    leaders = {partition.partition: partition.leader for partition in topic.partitions}
     queries = defaultdict(list)
     for where, segments in zip(partitions, remote, strict=True):
         query = broker_pb2.DescribeLog(
             topic_id_partition=where,
-            segments_from_offset=max((each.end_offset + 1 for each in segments), default=0),
+            segments_from_offset=max((segment.end_offset + 1 for segment in segments), default=0),
             max_segments=_MAX_LOCAL_SEGMENTS,
         )
         queries[addresses.get(leaders[where.partition], "")].append(query)
@@ -273,13 +275,13 @@ async def _read_logs(
         with suppress(AquiferError):
             for start in range(0, len(queries[address]), _LOGS_A_CALL):
                 logs = queries[address][start : start + _LOGS_A_CALL]
-                for each in (await session.broker(address).describe_logs(logs=logs)).logs:
-                    if not each.missing:
-                        local[each.topic_id_partition.partition] = each
+                for log in (await session.broker(address).describe_logs(logs=logs)).logs:
+                    if not log.missing:
+                        local[log.topic_id_partition.partition] = log
 
     await in_parallel(read_local(address) for address in queries if address)
     unknown |= leaders.keys() - local.keys()
-    unknown |= {key for key, each in local.items() if len(each.segments) >= _MAX_LOCAL_SEGMENTS}
+    unknown |= {key for key, log in local.items() if len(log.segments) >= _MAX_LOCAL_SEGMENTS}
     pairs = zip(partitions, remote, strict=True)
     return [outline(segments, local.get(where.partition)) for where, segments in pairs], len(
         unknown
@@ -291,25 +293,26 @@ def outline(
 ) -> LogOutline:
     """Joins a partition's finished segments, in the order of their start offsets, with its leader's log."""
     found = [
-        Span(each.end_offset + 1, each.segment_size_bytes, each.max_timestamp_ms) for each in remote
+        Span(segment.end_offset + 1, segment.segment_size_bytes, segment.max_timestamp_ms)
+        for segment in remote
     ]
-    tiered_until = max((each.end_offset for each in found), default=0)
+    tiered_until = max((span.end_offset for span in found), default=0)
     start = remote[0].start_offset if remote else 0
     if log is not None:
         start = log.log_start_offset
         rolled = [
-            Span(each.end_offset + 1, each.size_bytes, each.max_timestamp_ms)
-            for each in log.segments
+            Span(segment.end_offset + 1, segment.size_bytes, segment.max_timestamp_ms)
+            for segment in log.segments
         ]
-        rest_bytes = max(0, log.local_only_bytes - sum(each.size_bytes for each in rolled))
+        rest_bytes = max(0, log.local_only_bytes - sum(span.size_bytes for span in rolled))
         found += [
             *rolled,
             Span(log.log_end_offset, rest_bytes, log.active_segment.max_timestamp_ms),
         ]
     spans: list[Span] = []
-    for each in found:
-        if each.end_offset > (spans[-1].end_offset if spans else start):
-            spans.append(each)
+    for span in found:
+        if span.end_offset > (spans[-1].end_offset if spans else start):
+            spans.append(span)
     return LogOutline(
         start_offset=start,
         local_start_offset=log.local_log_start_offset if log else tiered_until,

@@ -39,11 +39,11 @@ class Epoch:
     @property
     def size_bytes(self) -> int:
         """Of all its files."""
-        return sum(each.size_bytes for each in self.files)
+        return sum(file.size_bytes for file in self.files)
 
     def oldest_age_ms(self, now_ms: int) -> int:
         """The age of its first file."""
-        return max(0, now_ms - min(each.created_ms for each in self.files))
+        return max(0, now_ms - min(file.created_ms for file in self.files))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,32 +66,32 @@ async def read_coordinated_wal(session: Session) -> CoordinatedWal:
         epochs[number].files.append(file)
     numbers = list(epochs)
     pins = []
-    for each in await read_pins(session):
+    for pin in await read_pins(session):
         kept = {
             number
-            for used in each.epochs
+            for used in pin.epochs
             for number in numbers[
                 bisect_left(numbers, used.first) : bisect_right(numbers, used.last)
             ]
         }
-        where = each.topic_id_partition
+        where = pin.topic_id_partition
         for number in kept:
             epochs[number].pinned_by.append(f"{where.topic or where.topic_id}-{where.partition}")
-        pins.append(pin_from_pb(each, sum(len(epochs[number].files) for number in kept)))
+        pins.append(pin_from_pb(pin, sum(len(epochs[number].files) for number in kept)))
     return CoordinatedWal(epochs=list(epochs.values()), pins=pins)
 
 
 async def _stored_files(session: Session, cluster_id: str) -> list[WalFile]:
     scan = session.storage.scan_wal_files.within(LISTING_TIMEOUT_S)
     async with scan.open(cluster_id=wal_namespace(cluster_id)) as responses:
-        files = [file_from_pb(each.file) async for each in responses]
-    return sorted(files, key=lambda each: each.id)
+        files = [file_from_pb(response.file) async for response in responses]
+    return sorted(files, key=lambda file: file.id)
 
 
 def _unpinned_reason(shards: Shards, wal_epoch: int) -> str:
-    behind = [each for each in shards.shards if each.floor < wal_epoch]
+    behind = [shard for shard in shards.shards if shard.floor < wal_epoch]
     if not behind:
         return DELETABLE
     return (
-        PinReason.GRACE_PERIOD if all(each.owner for each in behind) else PinReason.NO_COORDINATOR
+        PinReason.GRACE_PERIOD if all(shard.owner for shard in behind) else PinReason.NO_COORDINATOR
     )

@@ -27,8 +27,8 @@ async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
     """The catalog's files, oldest first, with the partitions that pin them. Limit 0: all."""
     files = []
     async with session.metadata.list_wal_files.open(with_pins=True) as responses:
-        async for each in responses:
-            files.append(file_from_pb(each.file))
+        async for response in responses:
+            files.append(file_from_pb(response.file))
             if len(files) == limit:
                 break
     return files
@@ -62,13 +62,13 @@ async def scrub_wal(
         else:
             intact = set(map(tip_from_pb, response.partitions))
             intact -= set(map(tip_from_pb, response.corrupt))
-        found |= {(file, each): problem for each in users - intact}
+        found |= {(file, partition): problem for partition in users - intact}
     # Listed again, because a file may have been released and deleted since.
     needed = await files_of(session, partitions) if found else {}
     return [
-        DamagedFile(partition=each.partition, file=str(file), problem=problem)
-        for (file, each), problem in sorted(found.items())
-        if each in needed.get(file, ()) or each in referenced.get(file, ())
+        DamagedFile(partition=partition.partition, file=str(file), problem=problem)
+        for (file, partition), problem in sorted(found.items())
+        if partition in needed.get(file, ()) or partition in referenced.get(file, ())
     ]
 
 

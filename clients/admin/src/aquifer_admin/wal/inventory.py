@@ -53,23 +53,27 @@ async def read_inventory(session: Session, limit: int) -> Inventory:
     coordinated = await read_coordinated_wal(session)
     pins = [*await leader_pins(session), *coordinated.pins]
     epochs, now_ms = coordinated.epochs, SystemClock().now_ms()
-    ages = [each.oldest_age_ms(now_ms) for each in epochs]
+    ages = [epoch.oldest_age_ms(now_ms) for epoch in epochs]
     if catalog.files:
         ages.append(catalog.oldest_age_ms)
     summary = WalSummary(
-        file_count=catalog.files + sum(len(each.files) for each in epochs),
-        size_bytes=catalog.size_bytes + sum(each.size_bytes for each in epochs),
+        file_count=catalog.files + sum(len(epoch.files) for epoch in epochs),
+        size_bytes=catalog.size_bytes + sum(epoch.size_bytes for epoch in epochs),
         oldest_age_ms=max(ages, default=None),
         epoch=catalog.epoch,
         floor=catalog.floor,
         suspended=catalog.suspended,
     )
     recorded = (
-        (file, "leader", [f"{each.topic}-{each.partition}" for each in file.partitions])
+        (
+            file,
+            "leader",
+            [f"{partition.topic}-{partition.partition}" for partition in file.partitions],
+        )
         for file in await recorded_files(session, limit)
     )
-    listed = ((file, "coordinator", each.pinned_by) for each in epochs for file in each.files)
-    oldest = islice(merge(recorded, listed, key=lambda each: each[0].id.epoch), limit or None)
+    listed = ((file, "coordinator", epoch.pinned_by) for epoch in epochs for file in epoch.files)
+    oldest = islice(merge(recorded, listed, key=lambda pair: pair[0].id.epoch), limit or None)
     files = [
         ListedFile(
             file=str(file.id),

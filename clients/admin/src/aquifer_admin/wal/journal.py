@@ -38,9 +38,9 @@ async def needed_files(
 ) -> dict[WalFileId, set[TopicIdPartition]]:
     """The files that hold the untiered records of partitions."""
     listing = session.metadata.list_journal_files.within(LISTING_TIMEOUT_S)
-    wanted = {(each.topic_id, each.partition): each for each in partitions}
+    wanted = {(partition.topic_id, partition.partition): partition for partition in partitions}
     files: defaultdict[str, set[TopicIdPartition]] = defaultdict(set)
-    for topic_id in {each.topic_id for each in partitions}:
+    for topic_id in {partition.topic_id for partition in partitions}:
         async with listing.open(topic_id=str(topic_id)) as responses:
             async for response in responses:
                 if partition := wanted.get((topic_id, response.partition)):

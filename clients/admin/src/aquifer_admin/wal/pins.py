@@ -46,12 +46,12 @@ class Pin:
 
 async def leader_pins(session: Session) -> list[Pin]:
     """Those of leader-based topics."""
-    return [pin_from_pb(each, each.files) for each in await session.metadata.list_wal_pins()]
+    return [pin_from_pb(pin, pin.files) for pin in await session.metadata.list_wal_pins()]
 
 
 async def coordinated_pins(session: Session, topic_id: str = "") -> list[Pin]:
     """Those of one coordinated topic, or of all. Their files are not counted: only the store lists them."""
-    return [pin_from_pb(each, None) for each in await read_pins(session, topic_id)]
+    return [pin_from_pb(pin, None) for pin in await read_pins(session, topic_id)]
 
 
 def pin_from_pb(

@@ -14,15 +14,16 @@ def findings(services: Sequence[ServiceState], health: Health | None) -> list[Fi
 
     A check that failed because its service is down, or unused, is left out.
     """
-    serving = {each.role for each in services} - {
-        each.role for each in services if not each.is_serving
+    serving = {service.role for service in services} - {
+        service.role for service in services if not service.is_serving
     }
     explained = {
         (FindingCode.CHECK_FAILED.value, role.value) for role in Role if role not in serving
     }
     others = (
-        each
-        for each in (health.findings if health else ())
-        if each.code != FindingCode.SERVICE_DOWN and (each.code, each.subject) not in explained
+        finding
+        for finding in (health.findings if health else ())
+        if finding.code != FindingCode.SERVICE_DOWN
+        and (finding.code, finding.subject) not in explained
     )
     return errors_first([*service_findings(services), *others])

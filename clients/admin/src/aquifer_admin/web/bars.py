@@ -80,10 +80,10 @@ def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar
     ]
     groups = [
         Marker(
-            position=each,
-            lag=None if partition.log is None else each.lag(end),
-            left=round(percent(each.offset), 2),
+            position=position,
+            lag=None if partition.log is None else position.lag(end),
+            left=round(percent(position.offset), 2),
         )
-        for each in sorted(positions, key=lambda each: (each.offset, each.group))
+        for position in sorted(positions, key=lambda position: (position.offset, position.group))
     ]
     return Bar(extents=partition, stretches=stretches, groups=groups)

@@ -93,7 +93,7 @@ class Queries:
         peers = [peer for role in Role for peer in self._session.replicas(role)]
         return await self._read_of_cluster(
             "services",
-            lambda: in_parallel(probe_service(each, _HEALTH_DEADLINE_S) for each in peers),
+            lambda: in_parallel(probe_service(peer, _HEALTH_DEADLINE_S) for peer in peers),
         )
 
     async def health(self) -> Reading[Health]:
@@ -197,28 +197,28 @@ class Queries:
         if (shards := await read_shards(self._session)) is not None and shards.shards:
             pins += await coordinated_pins(self._session)
         return Wal(
-            pins=sorted(pins, key=lambda each: -each.oldest_age_ms),
+            pins=sorted(pins, key=lambda pin: -pin.oldest_age_ms),
         )
 
     async def _usage(self) -> Usage:
         extents = await read_extents(self._session)
-        self._partitions = sum(len(each.partitions) for each in extents.topics)
+        self._partitions = sum(len(topic.partitions) for topic in extents.topics)
         # In a thread, so that pages are served while thousands of topics are priced.
         return await asyncio.to_thread(_usage, extents, self._prices)
 
 
 def _usage(extents: Extents, prices: Prices) -> Usage:
     def total(sizes: list[int | None]) -> int | None:
-        known = [each for each in sizes if each is not None]
+        known = [size for size in sizes if size is not None]
         return sum(known) if known or not sizes else None
 
     return Usage(
         extents=extents,
         costs=estimate_costs(extents, prices),
-        partitions=sum(len(each.partitions) for each in extents.topics),
-        remote_bytes=total([each.remote_bytes for each in extents.topics]),
-        wal_bytes=total([each.wal_bytes for each in extents.topics]),
-        disk_bytes=total([each.disk_bytes for each in extents.topics]),
+        partitions=sum(len(topic.partitions) for topic in extents.topics),
+        remote_bytes=total([topic.remote_bytes for topic in extents.topics]),
+        wal_bytes=total([topic.wal_bytes for topic in extents.topics]),
+        disk_bytes=total([topic.disk_bytes for topic in extents.topics]),
     )
 
 

@@ -36,10 +36,11 @@ def render(
 ) -> web.Response:
     """A page. It reloads itself while a `Reading` among the values is missing or outdated, or with `?live`."""
     site = request.app[SITE]
-    readings = [each for each in values.values() if isinstance(each, Reading)]
-    age_ms = max((each.age_ms for each in readings), default=None)
+    readings = [value for value in values.values() if isinstance(value, Reading)]
+    age_ms = max((reading.age_ms for reading in readings), default=None)
     is_waiting = any(
-        each.is_pending and (each.is_missing or each.age_ms > _OUTDATED_MS) for each in readings
+        reading.is_pending and (reading.is_missing or reading.age_ms > _OUTDATED_MS)
+        for reading in readings
     )
     is_live = "live" in request.query
 

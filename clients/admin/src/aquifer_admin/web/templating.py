@@ -45,7 +45,7 @@ def load_templates() -> jinja2.Environment:
 def url(*path: object, **parameters: object) -> str:
     """A link within the console. Parameters that are None are left out."""
     query = urlencode({key: value for key, value in parameters.items() if value is not None})
-    return "/" + "/".join(quote(str(each), safe="") for each in path) + (query and f"?{query}")
+    return "/" + "/".join(quote(str(part), safe="") for part in path) + (query and f"?{query}")
 
 
 def counted(count: int, noun: str) -> str:

@@ -28,19 +28,21 @@ async def read(queries: Queries) -> dict[str, Any]:
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
     clusters = usage.value.extents.apache.clusters if usage.value else ()
     if services.value and await queries.replica():
-        own = [each for each in services.value if each.role is Role.METADATA]
+        own = [service for service in services.value if service.role is Role.METADATA]
         services = replace(services, value=own)
     elif services.value and has_no_nodes:
         rows = without_nodes(services.value)
-        shown = [each for each in rows if not clusters or each.state is not State.NOT_NEEDED]
+        shown = [row for row in rows if not clusters or row.state is not State.NOT_NEEDED]
         services = replace(services, value=shown)
-    of_kafka = {each.cluster_id: apache_broker_loads(each) for each in clusters if each.brokers}
+    of_kafka = {
+        cluster.cluster_id: apache_broker_loads(cluster) for cluster in clusters if cluster.brokers
+    }
     loads = brokers.value.loads if brokers.value else ()
     return {
         "zones": _by_zone(loads),
-        "kafka_zones": {key: _by_zone(each) for key, each in of_kafka.items()},
+        "kafka_zones": {key: _by_zone(own_loads) for key, own_loads in of_kafka.items()},
         "most_partitions": max(
-            (each.replicas + each.homes for each in chain(loads, *of_kafka.values())), default=0
+            (load.replicas + load.homes for load in chain(loads, *of_kafka.values())), default=0
         ),
         "services": services,
         "health": health,
@@ -53,7 +55,7 @@ async def read(queries: Queries) -> dict[str, Any]:
 
 
 def _by_zone(loads: Sequence[BrokerLoad]) -> dict[str | None, list[BrokerLoad]]:
-    return {zone: list(own) for zone, own in groupby(loads, lambda each: each.rack)}
+    return {zone: list(own) for zone, own in groupby(loads, lambda load: load.rack)}
 
 
 @routes.get("/")
@@ -71,7 +73,7 @@ async def _topics(request: web.Request) -> web.Response:
     usage = await request.app[SITE].queries.usage()
     search = request.query.get("search", "").strip()
     topics, wanted = usage.value.costs.topics if usage.value else (), search.casefold()
-    found = [each for each in topics if wanted in each.extents.name.casefold()]
+    found = [topic for topic in topics if wanted in topic.extents.name.casefold()]
     if request.query.get("order") != "cost":
-        found.sort(key=lambda each: each.extents.name)
+        found.sort(key=lambda topic: topic.extents.name)
     return render(request, "topics.html", usage=usage, search=search, page=page_of(request, found))

@@ -15,13 +15,13 @@ async def replica_page(request: web.Request, replica: ReplicaState) -> web.Respo
     """Stands in for the overview, the list of topics and each topic."""
     queries = request.app[SITE].queries
     services, health = await asyncio.gather(queries.services(), queries.health())
-    own = [each for each in services.value or () if each.role is Role.METADATA]
+    own = [service for service in services.value or () if service.role is Role.METADATA]
     name = request.match_info.get("name")
     return render(
         request,
         "replica.html",
         replica=replica,
-        page=page_of(request, [each for each in replica.topics if name in (None, each.topic)]),
+        page=page_of(request, [topic for topic in replica.topics if name in (None, topic.topic)]),
         health=health,
         findings=findings(own, health.value),
     )

@@ -34,9 +34,9 @@ async def _topic(request: web.Request) -> web.Response:
     usage = await queries.usage()
     source: Reading[Any] = usage
     named = (
-        [each for each in usage.value.extents.topics if each.name == name] if usage.value else []
+        [topic for topic in usage.value.extents.topics if topic.name == name] if usage.value else []
     )
-    if usage.value and not any(wanted_id in (None, each.topic_id) for each in named):
+    if usage.value and not any(wanted_id in (None, topic.topic_id) for topic in named):
         source = await queries.topics_named(name)
         named = list(source.value.topics) if source.value else []
     if source.error is not None:
@@ -61,9 +61,9 @@ async def _topic(request: web.Request) -> web.Response:
 
 def _choose(named: Sequence[TopicExtents], topic_id: str | None) -> TopicExtents:
     """Clusters that share the services may share a name; that of the broker nodes comes first."""
-    for each in sorted(named, key=lambda each: each.is_apache_kafka):
-        if topic_id in (None, each.topic_id):
-            return each
+    for topic in sorted(named, key=lambda topic: topic.is_apache_kafka):
+        if topic_id in (None, topic.topic_id):
+            return topic
     raise RemoteResourceNotFoundError(
         "No topic of this name has this id. It may have been deleted and created again."
     )
@@ -87,15 +87,15 @@ async def _partitions(
         queries.history(topic, number, segment_id) if segment_id else _not_asked(),
     )
     by_partition = defaultdict(list)
-    for each in (positions and positions.value) or ():
-        by_partition[each.partition].append(each)
+    for position in (positions and positions.value) or ():
+        by_partition[position.partition].append(position)
     listed = page_of(request, (segments.value or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page")
     replicas = topic.layout.partitions if topic.layout else ()
     return {
         "page": page,
-        "bars": [bar_of(each, by_partition[each.partition]) for each in page.rows],
+        "bars": [bar_of(row, by_partition[row.partition]) for row in page.rows],
         "selected": bar_of(selected, by_partition[number]),
-        "replicas": next((each for each in replicas if each.partition == number), None),
+        "replicas": next((replica for replica in replicas if replica.partition == number), None),
         "conversion": conversion,
         "positions": positions,
         "why": why,
@@ -122,8 +122,8 @@ def _number(request: web.Request, name: str) -> int | None:
 def _index_of(partitions: Sequence[PartitionExtents], number: int | None) -> int | None:
     if number is None:
         return None
-    for index, each in enumerate(partitions):
-        if each.partition == number:
+    for index, partition in enumerate(partitions):
+        if partition.partition == number:
             return index
     raise RemoteResourceNotFoundError(
         f"This topic has no partition {number}; the highest is {partitions[-1].partition}."

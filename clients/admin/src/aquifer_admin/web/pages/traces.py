@@ -46,8 +46,8 @@ async def _trace(request: web.Request) -> web.Response:
             " and new ones take a few seconds to arrive."
         )
     # One copy would get lost among the many produces of its segment.
-    counts = Counter(each.summary.activity for each in related)
-    related.sort(key=lambda each: counts[each.summary.activity])
+    counts = Counter(trace.summary.activity for trace in related)
+    related.sort(key=lambda trace: counts[trace.summary.activity])
     total_ms = max((span.start_ms + span.duration_ms for span in trace.spans), default=0) or 1
     services = list(dict.fromkeys(span.service for span in trace.spans))
     return render(
