@@ -159,6 +159,6 @@ def _take_login(unused: dict[str, str]) -> list[str]:
         if not (value := unused.pop(f"sasl.{name}", options.get(name, ""))):
             raise invalid("sasl.jaas.config", f"has no {name}; add it there or set sasl.{name}")
         login.append(value)
-    for key in [each for each in unused if each.startswith(_OTHER_MECHANISMS)]:
+    for key in [name for name in unused if name.startswith(_OTHER_MECHANISMS)]:
         del unused[key]
     return login

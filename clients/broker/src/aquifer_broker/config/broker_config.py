@@ -144,9 +144,9 @@ class BrokerConfig:
             properties=dict(properties),
             unknown_keys=unknown,
             keys_without_effect={
-                each.name: each.counts_elsewhere
-                for each in BROKER_DEFINITIONS
-                if each.counts_elsewhere is not None and each.name in properties
+                definition.name: definition.counts_elsewhere
+                for definition in BROKER_DEFINITIONS
+                if definition.counts_elsewhere is not None and definition.name in properties
             },
             fallbacks=fallbacks,
             connection_limits=parse_connection_limits(properties, values),
@@ -225,7 +225,11 @@ def is_known_key(key: str) -> bool:
 def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ...]:
     """Listeners without those of Kafka's controller, whose job the metadata service does."""
     controller = {name.upper() for name in values["controller.listener.names"]}
-    found = tuple(each for each in parse_listeners(key, values[key]) if each.name not in controller)
+    found = tuple(
+        listener
+        for listener in parse_listeners(key, values[key])
+        if listener.name not in controller
+    )
     if key == "listeners" and not found:
         raise refusal(key, ",".join(values[key]), "add a listener that is not a controller's")
     return found
@@ -234,7 +238,7 @@ def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ..
 def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:
     """Advertised listeners; each defaults to its listen address."""
     key = "advertised.listeners"
-    advertised = {each.name: each for each in _broker_listeners(key, values)}
+    advertised = {listener.name: listener for listener in _broker_listeners(key, values)}
     unknown = advertised.keys() - {listener.name for listener in listeners}
     if unknown:
         raise refusal(

@@ -237,7 +237,9 @@ BROKER_DEFINITIONS: Final[tuple[Definition, ...]] = (
 """In the order of the generated reference."""
 
 DEFINITIONS_BY_NAME: Final = {
-    name: each for each in BROKER_DEFINITIONS for name in (each.name, *each.aliases)
+    name: definition
+    for definition in BROKER_DEFINITIONS
+    for name in (definition.name, *definition.aliases)
 }
 """By name and alias."""
 

@@ -90,7 +90,9 @@ def listener_limit_definition(key: str) -> Definition | None:
     match = _LISTENER_KEY.fullmatch(key)
     if match is None:
         return None
-    shared = next(each for each in CONNECTION_DEFINITIONS if each.name == match["key"])
+    shared = next(
+        definition for definition in CONNECTION_DEFINITIONS if definition.name == match["key"]
+    )
     return replace(shared, name=key, validator=at_least(0))
 
 

@@ -12,7 +12,7 @@ from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 
 # Earlier releases ignored these keys, and Kafka accepts more values for them than this broker.
 _LENIENT_KEYS: Final = (
-    *(each.name for each in REPLICATION_DEFINITIONS),
+    *(definition.name for definition in REPLICATION_DEFINITIONS),
     *(name for name in DEFINITIONS_BY_NAME if name.startswith("log.cleaner.")),
     "replica.alter.log.dirs.io.max.bytes.per.second",
     "group.consumer.assignors",
@@ -38,7 +38,7 @@ def with_fallbacks(properties: Mapping[str, str]) -> tuple[dict[str, str], dict[
             use_default(key, error)
 
     key = "inter.broker.listener.name"
-    names = {each.name for each in parse_listeners("listeners", value("listeners"))}
+    names = {listener.name for listener in parse_listeners("listeners", value("listeners"))}
     names -= {name.upper() for name in value("controller.listener.names")}
     if value(key) and value(key).upper() not in names:
         use_default(key, refusal(key, value(key), f"must be one of {', '.join(sorted(names))}"))

@@ -114,8 +114,8 @@ GROUP_BROKER_DEFINITIONS: Final = (
 )
 
 GROUP_DEFINITIONS: Final = {
-    each.name: each
-    for each in (
+    definition.name: definition
+    for definition in (
         *(
             define(name, ConfigType.INT, default, doc, synonyms=(f"group.{name}",))
             for name, (default, _, _, doc) in _BOUNDED.items()

@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 TRUST_OPTIONS: Final = tuple(
-    f"ssl.truststore.{each}" for each in ("location", "password", "type", "certificates")
+    f"ssl.truststore.{part}" for part in ("location", "password", "type", "certificates")
 )
 """With these options of OAUTHBEARER, the broker verifies the identity provider."""
 

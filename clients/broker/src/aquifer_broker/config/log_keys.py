@@ -38,7 +38,11 @@ LOG_DEFINITIONS: Final = (
         aliases=("log.dir",),
         validator=not_empty,
     ),
-    *(_broker_default(each) for each in TOPIC_DEFINITIONS.values() if each.synonyms),
+    *(
+        _broker_default(definition)
+        for definition in TOPIC_DEFINITIONS.values()
+        if definition.synonyms
+    ),
     define("log.cleaner.enable", ConfigType.BOOLEAN, True, "Whether this broker compacts logs."),
     define(
         "log.cleaner.backoff.ms",

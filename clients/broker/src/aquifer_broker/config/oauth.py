@@ -67,13 +67,13 @@ def parse_oauth(
 
     def given(name: str) -> str:
         forms = (f"{prefix}oauthbearer.{name}", prefix + name)
-        return next((each for each in forms if each in properties), name)
+        return next((form for form in forms if form in properties), name)
 
     values = {
-        each.name: each.parse(properties[key], key)
-        if (key := given(each.name)) in properties
-        else each.default
-        for each in OAUTH_DEFINITIONS
+        definition.name: definition.parse(properties[key], key)
+        if (key := given(definition.name)) in properties
+        else definition.default
+        for definition in OAUTH_DEFINITIONS
     }
     key = f"{prefix}oauthbearer.{HANDLER_KEY}"
     if (handler := properties.get(key, "").strip()) not in ("", *HANDLERS):

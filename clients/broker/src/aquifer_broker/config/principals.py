@@ -56,7 +56,7 @@ def subject_of(certificate: bytes) -> str:
     from asn1crypto import x509  # type: ignore[import-untyped]  # noqa: PLC0415
 
     names = list(x509.Certificate.load(certificate).subject.chosen)
-    return ",".join("+".join(map(_attribute, each)) for each in reversed(names))
+    return ",".join("+".join(map(_attribute, name)) for name in reversed(names))
 
 
 def _attribute(attribute: Any) -> str:
@@ -65,7 +65,7 @@ def _attribute(attribute: Any) -> str:
         return f"{oid}=#{value.dump().hex()}"
     escaped = re.sub(
         r'[,=+<>#;"\\]|^ +| +\Z',
-        lambda match: "".join(f"\\{each}" for each in match[0]),
+        lambda match: "".join(f"\\{character}" for character in match[0]),
         value.native,
     )
     return f"{_KEYWORDS[oid]}={escaped}".replace("\0", r"\00")

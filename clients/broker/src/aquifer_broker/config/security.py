@@ -30,7 +30,9 @@ _HARMLESS: Final = re.compile(
     r"(^|\.)(ssl\.(keystore|truststore)\.password|ssl\.protocol|sasl\.mechanism\.controller\.protocol)$"
 )
 _SWITCHES: Final = ("authorizer.class.name", MAX_REAUTH, "ssl.client.auth")
-_REAUTH_DEFINITION: Final = next(each for each in LISTENER_DEFINITIONS if each.name == MAX_REAUTH)
+_REAUTH_DEFINITION: Final = next(
+    definition for definition in LISTENER_DEFINITIONS if definition.name == MAX_REAUTH
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +97,9 @@ class SecurityConfig:
     def other_protocol_listeners(self) -> frozenset[str]:
         """Listeners that other brokers may still, or already, use while the inter-broker protocol changes."""
         own = self.inter_broker.protocol
-        return frozenset(name for name, each in self.listeners.items() if each.protocol != own)
+        return frozenset(
+            name for name, listener in self.listeners.items() if listener.protocol != own
+        )
 
 
 def parse_security(
@@ -111,16 +115,16 @@ def parse_security(
     """
     _check_supported(properties, values, protocols, set(unknown_keys))
     listeners = {
-        name: _listener(name, each, properties, values) for name, each in protocols.items()
+        name: _listener(name, protocol, properties, values) for name, protocol in protocols.items()
     }
     authorizes = bool(values["authorizer.class.name"])
-    enabled = authorizes or any(each.jaas for each in listeners.values())
+    enabled = authorizes or any(listener.jaas for listener in listeners.values())
     key = "inter.broker.listener.name"
     if enabled and properties.get(key) and not values[key]:
         raise refusal(key, properties[key], f"must be one of {', '.join(listeners)}")
     candidates = [listeners[values[key].upper()]] if values[key] else list(listeners.values())
     if protocol := values["security.inter.broker.protocol"]:
-        candidates = [each for each in candidates if each.protocol == protocol.upper()]
+        candidates = [listener for listener in candidates if listener.protocol == protocol.upper()]
         if not candidates:
             raise refusal(
                 "security.inter.broker.protocol",
@@ -151,11 +155,12 @@ def _check_supported(
     unknown: set[str],
 ) -> None:
     """TLS and SASL keys matter only if some listener uses that layer."""
-    layers = {part.lower() for each in protocols.values() for part in each.split("_")} - {
+    layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")} - {
         "plaintext"
     }
     controllers = tuple(
-        f"listener.name.{each.lower()}." for each in values["controller.listener.names"]
+        f"listener.name.{controller_listener.lower()}."
+        for controller_listener in values["controller.listener.names"]
     )
     for key, value in properties.items():
         lowered = key.lower()
@@ -186,9 +191,9 @@ def _listener(
     values = dict(shared)
     if protocol == "SASL_SSL":
         values["ssl.client.auth"] = "none"  # KIP-684
-    for each in LISTENER_DEFINITIONS:
-        if (key := prefix + each.name) in properties:
-            values[each.name] = each.parse(properties[key], key)
+    for definition in LISTENER_DEFINITIONS:
+        if (key := prefix + definition.name) in properties:
+            values[definition.name] = definition.parse(properties[key], key)
 
     def invalid(key: str, remedy: str) -> InvalidConfigurationError:
         return invalid_setting(prefix + key if prefix + key in properties else key, remedy)
@@ -202,11 +207,14 @@ def _listener(
         )
     jaas = {}
     if protocol.startswith("SASL"):
-        mechanisms = [each.upper() for each in values["sasl.enabled.mechanisms"]]
+        mechanisms = [mechanism.upper() for mechanism in values["sasl.enabled.mechanisms"]]
         if not mechanisms or not set(mechanisms) <= set(MECHANISMS):
             raise invalid("sasl.enabled.mechanisms", f"give any of {', '.join(MECHANISMS)}")
         has_file = bool(values["aquifer.sasl.users.file"])
-        jaas = {each: _jaas(prefix, each, properties, has_file=has_file) for each in mechanisms}
+        jaas = {
+            mechanism: _jaas(prefix, mechanism, properties, has_file=has_file)
+            for mechanism in mechanisms
+        }
     return ListenerSecurity(
         name=name,
         protocol=protocol,
@@ -215,9 +223,9 @@ def _listener(
         mapper=mapper,
         oauth=parse_oauth(prefix, properties, jaas[OAUTHBEARER]) if OAUTHBEARER in jaas else None,
         reauth_ms_by_mechanism={
-            each: _REAUTH_DEFINITION.parse(properties[key], key)
-            for each in jaas
-            if (key := f"{prefix}{each.lower()}.{MAX_REAUTH}") in properties
+            mechanism: _REAUTH_DEFINITION.parse(properties[key], key)
+            for mechanism in jaas
+            if (key := f"{prefix}{mechanism.lower()}.{MAX_REAUTH}") in properties
         },
         **fields_from(ListenerSecurity, values),
     )
@@ -256,7 +264,7 @@ def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
     if not listener.jaas:
         return None
     key = "sasl.mechanism.inter.broker.protocol"
-    with_password = (each for each in listener.jaas if each != OAUTHBEARER)
+    with_password = (enabled for enabled in listener.jaas if enabled != OAUTHBEARER)
     mechanism: str = (listener.values[key] or next(with_password, OAUTHBEARER)).upper()
     if mechanism == OAUTHBEARER:
         raise refusal(
@@ -281,6 +289,6 @@ def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
 
 def _super_users(text: str) -> frozenset[str]:
     users = frozenset(filter(None, map(str.strip, text.split(";"))))
-    if not all(re.fullmatch(r"User:(?!.*[,\s]User:|\*$)\S.*", each) for each in users):
+    if not all(re.fullmatch(r"User:(?!.*[,\s]User:|\*$)\S.*", user) for user in users):
         raise refusal("super.users", text, "expected User:name entries separated by semicolons")
     return users

@@ -183,9 +183,9 @@ SECURITY_DEFINITIONS: Final = (
 
 _LISTENER_KEY: Final = re.compile(
     r"listener\.name\.(?P<listener>[a-z0-9_.-]+?)\.(?:"
-    + "|".join(re.escape(each.name) for each in LISTENER_DEFINITIONS)
+    + "|".join(re.escape(definition.name) for definition in LISTENER_DEFINITIONS)
     + rf"|(?:{'|'.join(MECHANISMS).lower()})\.(?:sasl\.jaas\.config|{re.escape(MAX_REAUTH)})"
-    + rf"|(?:oauthbearer\.)?(?:{'|'.join(re.escape(each.name) for each in OAUTH_DEFINITIONS)})"
+    + rf"|(?:oauthbearer\.)?(?:{'|'.join(re.escape(definition.name) for definition in OAUTH_DEFINITIONS)})"
     + rf"|oauthbearer\.{re.escape(HANDLER_KEY)})"
 )
 

@@ -36,8 +36,8 @@ def log_dirs(values: Mapping[str, Any], given: Container[str]) -> tuple[Path, ..
     if values[STATELESS] and "log.dirs" not in given and "log.dir" not in given:
         return ()
     paths = tuple(map(Path, values["log.dirs"]))
-    for each in paths:
-        if SCRATCH_NAME in each.absolute().parts:
+    for path in paths:
+        if SCRATCH_NAME in path.absolute().parts:
             remedy = f"stateless brokers empty directories named {SCRATCH_NAME}; use another one"
-            raise refusal("log.dirs", str(each), remedy)
+            raise refusal("log.dirs", str(path), remedy)
     return paths

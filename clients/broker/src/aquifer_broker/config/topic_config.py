@@ -53,7 +53,7 @@ def validate_topic_configs(
     if before is None:
         check_not_internal(given)
     values = {
-        each.name.replace("_", "."): getattr(defaults, each.name) for each in fields(defaults)
+        field.name.replace("_", "."): getattr(defaults, field.name) for field in fields(defaults)
     }
     check_config_sizes(given, before)
     check_topic_configs(given, before=before, defaults=values)
@@ -95,11 +95,11 @@ def effective_log_config(
     stays_classic = is_converting_compacted(configs)
     must_keep = any(
         (
-            each.dispute
-            or each.value != default_text(getattr(defaults, each.key.replace(".", "_"), None))
+            default.dispute
+            or default.value != default_text(getattr(defaults, default.key.replace(".", "_"), None))
         )
-        and relies_on(each.key, configs, of_cluster)
-        for each in of_cluster
+        and relies_on(default.key, configs, of_cluster)
+        for default in of_cluster
     )
     implied = implied_configs(configs)
     configs = {key: configs[key] for key in TOPIC_DEFINITIONS if key in configs}

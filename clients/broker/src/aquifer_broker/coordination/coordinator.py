@@ -226,14 +226,14 @@ class UnifiedCoordinator(GroupCoordinator):
         """
         now_ms, entries = self._now_ms(), tuple(self._cache.entries.values())
         absent = [
-            each
-            for each in entries
-            if not (each.group or self.get(each.group_id) or each.lock.locked())
+            entry
+            for entry in entries
+            if not (entry.group or self.get(entry.group_id) or entry.lock.locked())
         ]
         for place, entry in enumerate(reversed(absent)):
             if place >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
                 self._cache.discard(entry)
-        due = [each for each in entries if self._is_due(each, now_ms)]
+        due = [entry for entry in entries if self._is_due(entry, now_ms)]
         async for entry in in_turns(due):
             if group := entry.group:
                 self._observe_matches(entry, group, None)
@@ -329,10 +329,10 @@ class UnifiedCoordinator(GroupCoordinator):
         if group is None or group.kind is GroupType.SHARE:
             return super().leave(group_id, members)
         codes = []
-        for each in members:
-            static = None if each.member_id else group.static_member(each.group_instance_id)
+        for identity in members:
+            static = None if identity.member_id else group.static_member(identity.group_instance_id)
             try:
-                member = static or group.member(each.member_id, each.group_instance_id)
+                member = static or group.member(identity.member_id, identity.group_instance_id)
             except GroupError as error:
                 codes.append(error.kafka_error_code)
             else:
@@ -391,9 +391,9 @@ class UnifiedCoordinator(GroupCoordinator):
         stored = entry.group.regexes() if entry.group else set()
         entry.patterns = tuple(map(self._patterns.pattern, stored))
         patterns = filter(None, (new, *entry.patterns))
-        if outdated := [each for each in patterns if not self._patterns.is_current(each)]:
-            for each in outdated:
-                await self._patterns.resolve(each, is_stored=each.regex in stored)
+        if outdated := [pattern for pattern in patterns if not self._patterns.is_current(pattern)]:
+            for pattern in outdated:
+                await self._patterns.resolve(pattern, is_stored=pattern.regex in stored)
             entry = await self._cache.load(group_id)
         return entry
 
@@ -401,7 +401,11 @@ class UnifiedCoordinator(GroupCoordinator):
         regexes = filter(None, {*group.regexes(), new_regex})
         entry.patterns = tuple(map(self._patterns.pattern, regexes))
         group.observe_matches(
-            {each.regex: each.matches for each in entry.patterns if each.matches is not None}
+            {
+                pattern.regex: pattern.matches
+                for pattern in entry.patterns
+                if pattern.matches is not None
+            }
         )
 
     async def _found_or_new(

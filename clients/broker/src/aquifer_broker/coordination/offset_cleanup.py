@@ -59,11 +59,13 @@ class OffsetCleanup:
         with_offsets = set(await self._metadata.list_groups())
         stored = await self._metadata.group_states.group_ids()
         await self._note_present(
-            {*with_offsets, *stored, *(each.group_id for each in self._groups.groups())}
+            {*with_offsets, *stored, *(group.group_id for group in self._groups.groups())}
         )
         due: dict[str, list[DueOffsets]] = defaultdict(list)
-        async for each in in_turns(await self._metadata.due_offsets(time_ms, self._retention_ms)):
-            due[each.group_id].append(each)
+        async for offsets in in_turns(
+            await self._metadata.due_offsets(time_ms, self._retention_ms)
+        ):
+            due[offsets.group_id].append(offsets)
         async for group_id in in_turns(tuple(self._here_since_s)):
             with suppress(GroupRefusedError, GroupLimitError):
                 has_lost_some = group_id in due and await self._expire(group_id, due[group_id])
@@ -82,7 +84,7 @@ class OffsetCleanup:
         )
         if self._expects_members(group_id):
             expiry = replace(expiry, topics=())
-        if not expiry.topics and not any(each.needs_upkeep for each in due):
+        if not expiry.topics and not any(offsets.needs_upkeep for offsets in due):
             return False
         if deleted := await self._writes.expire(group_id, expiry, coordination):
             logger.info(

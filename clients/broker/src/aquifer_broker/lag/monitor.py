@@ -49,7 +49,9 @@ class LagMonitor:
         """
         measurement = _Measurement()
         try:
-            if led := [each for each in self._partitions.hosted() if _knows_end(each)]:
+            if led := [
+                partition for partition in self._partitions.hosted() if _knows_end(partition)
+            ]:
                 measurement = _Measurement(partitions=led, lags=await self._lags_in(led))
         finally:
             self._latest = measurement
@@ -57,7 +59,11 @@ class LagMonitor:
     def lags(self) -> dict[Series, int]:
         """The measured lags, without sums that include a partition no longer led here. Any thread may call it."""
         latest = self._latest
-        moved = {each.topic_id_partition.topic for each in latest.partitions if not each.is_leader}
+        moved = {
+            partition.topic_id_partition.topic
+            for partition in latest.partitions
+            if not partition.is_leader
+        }
         if moved:
             moved.add(OTHER.topic)
         return {series: lag for series, lag in latest.lags.items() if series.topic not in moved}
@@ -65,9 +71,11 @@ class LagMonitor:
     async def _lags_in(self, led: Sequence[Partition]) -> dict[Series, int]:
         ends: dict[KafkaUuid, dict[int, int]] = {}
         names: dict[KafkaUuid, str] = {}
-        for each in led:
-            identity = each.topic_id_partition
-            ends.setdefault(identity.topic_id, {})[identity.partition] = each.log.high_watermark
+        for partition in led:
+            identity = partition.topic_id_partition
+            ends.setdefault(identity.topic_id, {})[identity.partition] = (
+                partition.log.high_watermark
+            )
             names[identity.topic_id] = identity.topic
         summary = await self._metadata.summarize_lag(
             self.kind, self._node_id, ends, LAG_SERIES.most

@@ -46,12 +46,12 @@ class KnownSeries:
     def label(self, summary: LagSummary, topics: Mapping[KafkaUuid, str]) -> dict[Series, int]:
         """The lags by series, given the names of the topics."""
         lags: Counter[Series] = Counter()
-        for each in summary.largest:
-            series = Series(group_label(each.group_id), topics[each.topic_id])
+        for group_lag in summary.largest:
+            series = Series(group_label(group_lag.group_id), topics[group_lag.topic_id])
             # The second half is kept for groups that lag.
-            if len(self._known) < (self._most if each.lag else self._most // 2):
+            if len(self._known) < (self._most if group_lag.lag else self._most // 2):
                 self._known.add(series)
-            lags[series if series in self._known else OTHER] += each.lag
+            lags[series if series in self._known else OTHER] += group_lag.lag
         if summary.other_lag is not None:
             lags[OTHER] += summary.other_lag
         return dict(lags)

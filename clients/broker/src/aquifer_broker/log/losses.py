@@ -25,7 +25,7 @@ class Losses:
 
     def gap_at(self, offset: int) -> Gap | None:
         """The recorded gap that has an offset."""
-        return next((each for each in self.gaps() if offset in each.offsets), None)
+        return next((gap for gap in self.gaps() if offset in gap.offsets), None)
 
     def note_unreadable(self, offset: int, cause: str) -> None:
         """The object with this offset is missing or corrupt."""

@@ -256,7 +256,7 @@ class LogManager:
         known = set(known)
         if self._trash and topic_ids is not None:
             await self._trash.disown(topic_ids, known)
-        ids = {(each.topic, each.partition): each.topic_id for each in known}
+        ids = {(log.topic, log.partition): log.topic_id for log in known}
         strays = []
         for key, topic_id in self._dirs.stored().items():
             if key in ids and topic_id in (None, ids[key]):

@@ -410,7 +410,9 @@ class PartitionLog(Log):
             await self._resources.declare_starts([(self.topic_id_partition, start)])
         async with self._restructuring:
             with self._guard:
-                deleted = sum(self._apply_retention_rule(each, start) for each in RetentionReason)
+                deleted = sum(
+                    self._apply_retention_rule(reason, start) for reason in RetentionReason
+                )
         if deleted:
             self.waiters.wake()
         return deleted

@@ -97,11 +97,11 @@ def wal_usage(state: BaseState, segments: Iterable[WalBatches]) -> WalUsage | No
     """See `Usage.wal`."""
     released = max(state.wal_released_offset, state.log_start_offset)
     start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
-    for each in segments:
-        if batches := range(each.number_of(released), len(each.files)):
-            start_offset = min(start_offset, max(released, each.offsets[0]))
-            end_offset = each.end_offset
-            size_bytes += each.size_of(batches)
+    for segment in segments:
+        if batches := range(segment.number_of(released), len(segment.files)):
+            start_offset = min(start_offset, max(released, segment.offsets[0]))
+            end_offset = segment.end_offset
+            size_bytes += segment.size_of(batches)
     return WalUsage(start_offset, end_offset, size_bytes) if size_bytes else None
 
 

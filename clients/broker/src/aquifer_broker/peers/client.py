@@ -246,7 +246,9 @@ class PeerClient:
         return connection
 
     def _current_registrations(self) -> dict[int, tuple[int, bool]]:
-        return {key: (each.broker_epoch, each.alive) for key, each in self._view.brokers.items()}
+        return {
+            key: (broker.broker_epoch, broker.alive) for key, broker in self._view.brokers.items()
+        }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:
         """A machine that vanishes closes no socket, and its successor must not wait for the deadline."""

@@ -95,7 +95,7 @@ class _Logins:
         if not self.slots:
             return []
         hosts = (next(iter(self.slots)).host, host)
-        keys = [(each, has_sent) for each in hosts for has_sent in (False, True)]
+        keys = [(host, has_sent) for host in hosts for has_sent in (False, True)]
         return [self._alike[key] for key in keys if key in self._alike]
 
 
@@ -143,7 +143,7 @@ class Admission:
 
     def delay_s(self, listener: str) -> float:
         """How long the creation rates keep a listener from accepting."""
-        return min(1.0, max((each.delay_s() for each in self._buckets(listener)), default=0.0))
+        return min(1.0, max((bucket.delay_s() for bucket in self._buckets(listener)), default=0.0))
 
     def admit(self, slot: Slot, descriptor: int) -> bool:
         """Counts a new connection until `release`. False: the caller must close it."""

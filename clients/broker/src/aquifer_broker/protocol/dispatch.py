@@ -39,7 +39,7 @@ _REFUSAL_LOG_INTERVAL_S: Final = 10.0
 _FETCHES: Final = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH})
 _RECORD_APIS: Final = _FETCHES | {ApiKey.PRODUCE}
 _LISTINGS: Final = frozenset(
-    each for each in ApiKey if "DESCRIBE" in each.name or each.name.startswith("LIST_")
+    api for api in ApiKey if "DESCRIBE" in api.name or api.name.startswith("LIST_")
 ) - {ApiKey.LIST_OFFSETS}
 """A short request of these can have a long answer, and none is urgent: all are admitted as long requests."""
 _READ_ONLY: Final = _LISTINGS | {ApiKey.METADATA}
@@ -207,8 +207,10 @@ class Dispatcher:
         if header[0] not in _FETCHES:
             return await pace.in_thread(partial(_encode_within_limits, header, answer))
         # The records stay in the budget while the fetch waits for the thread.
-        partitions = (each for topic in answer["responses"] for each in topic["partitions"])
-        records_bytes = sum(len(each.get("records") or b"") for each in partitions)
+        partitions = (
+            partition for topic in answer["responses"] for partition in topic["partitions"]
+        )
+        records_bytes = sum(len(partition.get("records") or b"") for partition in partitions)
         self._response_budget.hold(records_bytes)
         try:
             return await pace.in_thread(partial(encode, *header, answer))

@@ -8,17 +8,17 @@ from typing import Any
 def distinct_groups(groups: Iterable[Any]) -> list[Any]:
     """Each group of OffsetFetch or DescribeShareGroupOffsets once, with all that was asked of it."""
     by_id: dict[str, list[Any]] = {}
-    for each in groups:
-        by_id.setdefault(each.group_id, []).append(each)
+    for group in groups:
+        by_id.setdefault(group.group_id, []).append(group)
     return [same[0] if len(same) == 1 else _merged(same) for same in by_id.values()]
 
 
 def distinct_topics(topics: Iterable[Any]) -> list[Any]:
     """Each topic of an OffsetFetch once, and each of its partitions once."""
     merged: dict[Any, tuple[Any, dict[int, None]]] = {}
-    for each in topics:
-        key = each.name if hasattr(each, "name") else each.topic_id
-        merged.setdefault(key, (each, {}))[1].update(dict.fromkeys(each.partition_indexes))
+    for topic in topics:
+        key = topic.name if hasattr(topic, "name") else topic.topic_id
+        merged.setdefault(key, (topic, {}))[1].update(dict.fromkeys(topic.partition_indexes))
     return [
         first
         if tuple(once) == first.partition_indexes
@@ -28,6 +28,6 @@ def distinct_topics(topics: Iterable[Any]) -> list[Any]:
 
 
 def _merged(same: list[Any]) -> Any:
-    if any(each.topics is None for each in same):
+    if any(repeat.topics is None for repeat in same):
         return replace(same[0], topics=None)
-    return replace(same[0], topics=tuple(topic for each in same for topic in each.topics))
+    return replace(same[0], topics=tuple(topic for repeat in same for topic in repeat.topics))

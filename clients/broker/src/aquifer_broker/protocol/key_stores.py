@@ -134,7 +134,7 @@ class KeyStores:
         return data if _PKCS12_START.match(data) else None
 
     def _unconverted(self, store: str, path: Path, kind: str) -> InvalidConfigurationError:
-        source, target = (shlex.quote(str(each)) for each in (path, f"{path}.p12"))
+        source, target = (shlex.quote(str(file)) for file in (path, f"{path}.p12"))
         command = (
             f"keytool -importkeystore -srckeystore {source} -srcstoretype {kind} -srcstorepass:env STORE_PASSWORD"
             f" -destkeystore {target} -deststoretype PKCS12 -deststorepass:env STORE_PASSWORD"

@@ -44,10 +44,10 @@ class _Names:
     def _one_of(self, same: Sequence[Any]) -> Any:
         if self.inner_field is None:
             return same[-1]
-        arrays = [getattr(each, self.inner_field) for each in same]
+        arrays = [getattr(repeat, self.inner_field) for repeat in same]
         if self.empty_is_all and not all(arrays):
             arrays = []
-        inner = {self.inner_key(each): each for array in arrays for each in array}
+        inner = {self.inner_key(element): element for array in arrays for element in array}
         return replace(same[-1], **{self.inner_field: tuple(inner.values())})
 
 

@@ -103,7 +103,7 @@ class KafkaServer:
 
     def client_connections(self) -> list[KafkaChannel]:
         """The open connections, except those of followers."""
-        return [each for each in self._connections if not each.client.is_broker]
+        return [connection for connection in self._connections if not connection.client.is_broker]
 
     async def __aenter__(self) -> Self:
         await self._acceptor.start(self._host, self._port)

@@ -38,7 +38,7 @@ class AccessCache:
         self.state = AccessState(version=0, suspended=True)
         self.index = AclIndex((), default=False)
         self._verifiers: dict[tuple[str, str], ScramCredential] = {}
-        self._checkpoints = [each / _CHECKPOINT for each in log_dirs]
+        self._checkpoints = [log_dir / _CHECKPOINT for log_dir in log_dirs]
         self._allow_by_default = allow_by_default
         self._is_loaded = False
         self._syncing = asyncio.Lock()
@@ -100,7 +100,10 @@ class AccessCache:
             self.index = await asyncio.to_thread(
                 AclIndex, state.acls, default=self._allow_by_default
             )
-            self._verifiers = {(each.name, each.mechanism): each for each in state.credentials}
+            self._verifiers = {
+                (credential.name, credential.mechanism): credential
+                for credential in state.credentials
+            }
         self.state, self._is_loaded = state, True
 
     def _read_version(self) -> int:
@@ -108,7 +111,7 @@ class AccessCache:
         for path in self._checkpoints:
             with suppress(OSError, ValueError):
                 versions.append(int(path.read_bytes()))
-        return max(each for each in versions if each < 2**62)
+        return max(version for version in versions if version < 2**62)
 
     def _write_version(self, version: int) -> None:
         for path in self._checkpoints:

@@ -39,19 +39,25 @@ class Security:
         self._broker = config
         self.config = security = config.security
         listeners = security.listeners.values()
-        self.tls = {each.name: ListenerTls(each.values.get) for each in listeners if each.has_tls}
+        self.tls = {
+            listener.name: ListenerTls(listener.values.get)
+            for listener in listeners
+            if listener.has_tls
+        }
         self.users = {
-            each.name: StaticUsers(
-                each, security.mechanism if each is security.inter_broker else None
+            listener.name: StaticUsers(
+                listener, security.mechanism if listener is security.inter_broker else None
             )
-            for each in listeners
-            if each.jaas
+            for listener in listeners
+            if listener.jaas
         }
         self.cache = AccessCache(
             config.lasting_dirs, allow_by_default=config.allow_everyone_if_no_acl
         )
         self.oauth: OAuth | None = None
-        if with_oauth := {each.name: each.oauth for each in listeners if each.oauth}:
+        if with_oauth := {
+            listener.name: listener.oauth for listener in listeners if listener.oauth
+        }:
             from aquifer_broker.security.oauth import components  # noqa: PLC0415
 
             self.oauth = components.OAuth(with_oauth)
@@ -124,7 +130,7 @@ class Security:
     def _warn_of_oauth(self) -> None:
         # Without a SASL listener, `_warn` names the keys that have no prefix.
         given = [
-            each for each in self._broker.properties if self.users or each.startswith("listener.")
+            key for key in self._broker.properties if self.users or key.startswith("listener.")
         ]
         unused = list(filter(is_login_key, given))
         if self.oauth:
@@ -137,7 +143,7 @@ class Security:
             ]
         else:
             needs = f"a listener with {OAUTHBEARER}"
-            unused += [each for each in given if "oauthbearer." in each and each not in unused]
+            unused += [key for key in given if "oauthbearer." in key and key not in unused]
         if unused:
             logger.warning("key_without_effect", key=", ".join(unused), needs=needs)
 
@@ -174,7 +180,7 @@ class Security:
         }
         for prefixes, needs in unused.items():
             if needs and (
-                keys := [each for each in self._broker.properties if each.startswith(prefixes)]
+                keys := [key for key in self._broker.properties if key.startswith(prefixes)]
             ):
                 logger.warning("key_without_effect", key=", ".join(keys), needs=needs)
         if config.authorizes and (principal := self._own_principal()) not in config.super_users:

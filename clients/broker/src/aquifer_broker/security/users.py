@@ -118,7 +118,9 @@ class StaticUsers:
     def _load(self) -> bool:
         jaas, path = self._listener.jaas, self._listener.users_file
         users = read_users(Path(path)) if path else {}
-        passwords = {(name, each): password for name, password in users.items() for each in jaas}
+        passwords = {
+            (name, mechanism): password for name, password in users.items() for mechanism in jaas
+        }
         for option, password in jaas.get("PLAIN", {}).items():
             if option.startswith("user_"):
                 passwords.setdefault((option.removeprefix("user_"), "PLAIN"), password)

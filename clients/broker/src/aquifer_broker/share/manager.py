@@ -137,7 +137,7 @@ class ShareManager:
         if size > before:
             code = ErrorCode.share_session_limit_reached
             check(SHARE_SESSION_PARTITIONS, size, code)
-            total = sum(each.size for each in self._sessions.values())
+            total = sum(session.size for session in self._sessions.values())
             check(SHARE_PARTITIONS, total + size - before, code)
 
     def not_led(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, GroupError]:
@@ -201,7 +201,7 @@ class ShareManager:
 
     async def sweep(self) -> None:
         """Expires locks and sessions, and evicts unused partitions; run by a supervised loop."""
-        for session in [each for each in self._sessions.values() if each.client.gone]:
+        for session in [session for session in self._sessions.values() if session.client.gone]:
             self._end(session)
         settings = {
             group_id: self.settings(group_id) for group_id in {key[0] for key in self._partitions}
@@ -210,7 +210,7 @@ class ShareManager:
             share.window.settings = settings[group_id]
             share.window.expire(self.now_ms())
         await _save(self._partitions.values())
-        used = {share for each in self._sessions.values() for share in each.attached.values()}
+        used = {share for session in self._sessions.values() for share in session.attached.values()}
         self._partitions = {
             key: share
             for key, share in self._partitions.items()
@@ -243,7 +243,7 @@ class ShareManager:
 
 async def _save(shares: Iterable[SharePartition]) -> None:
     """Stores releases. One that fails is repeated by the reload, which frees all records."""
-    writes = [each.save() for each in shares if each.is_ready and each.is_dirty]
+    writes = [share.save() for share in shares if share.is_ready and share.is_dirty]
     for failure in await asyncio.gather(*writes, return_exceptions=True):
         if failure is not None:
             logger.warning("share_state_not_saved", error=str(failure))

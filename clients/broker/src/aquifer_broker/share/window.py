@@ -95,7 +95,7 @@ class DeliveryWindow:
         self.settings = settings
         self.revision = 0
         self.exhausted = 0
-        self._ranges = [_Range(*each) for each in ranges]
+        self._ranges = [_Range(*offsets) for offsets in ranges]
 
     @property
     def end_offset(self) -> int:
@@ -106,16 +106,16 @@ class DeliveryWindow:
         """The state to store; deliveries in progress do not count."""
         return tuple(
             DeliveryRange(
-                each.first, each.last, each.deliveries - (each.holder is not None), each.complete
+                span.first, span.last, span.deliveries - (span.holder is not None), span.complete
             )
-            for each in self._ranges
+            for span in self._ranges
         )
 
     def next_offset(self) -> int | None:
         """The lowest offset that can be acquired; None if the window is full."""
-        for each in self._ranges:
-            if each.is_available:
-                return each.first
+        for span in self._ranges:
+            if span.is_available:
+                return span.first
         return self.end_offset if self._room() > 0 else None
 
     def acquire(
@@ -133,21 +133,21 @@ class DeliveryWindow:
         Unless `exact`, the limits are rounded up to the end of a batch.
         """
         acquired: list[Acquired] = []
-        for each in self._available(fetch_offset, batches, exact=exact):
+        for span in self._available(fetch_offset, batches, exact=exact):
             # The last attempt is made alone, so that a poison record cannot take others with it.
-            is_last_attempt = each.deliveries >= max(2, self.settings.delivery_limit - 1)
+            is_last_attempt = span.deliveries >= max(2, self.settings.delivery_limit - 1)
             if is_last_attempt:
                 if acquired:
                     break
                 max_records = 1
             if exact or is_last_attempt:
-                self._split(min(each.first + max_records, each.last + 1))
-            each.deliveries += 1
-            each.holder, each.deadline_ms = member_id, now_ms + self.settings.lock_ms
-            continues = acquired and acquired[-1][1:] == (each.first - 1, each.deliveries)
-            first = acquired.pop().first_offset if continues else each.first
-            acquired.append(Acquired(first, each.last, each.deliveries))
-            max_records -= each.last - each.first + 1
+                self._split(min(span.first + max_records, span.last + 1))
+            span.deliveries += 1
+            span.holder, span.deadline_ms = member_id, now_ms + self.settings.lock_ms
+            continues = acquired and acquired[-1][1:] == (span.first - 1, span.deliveries)
+            first = acquired.pop().first_offset if continues else span.first
+            acquired.append(Acquired(first, span.last, span.deliveries))
+            max_records -= span.last - span.first + 1
             if max_records <= 0:
                 break
         self._normalize()
@@ -163,18 +163,18 @@ class DeliveryWindow:
         """
         self._check_splits(acknowledgements)
         try:
-            for each, kind in self._held(member_id, acknowledgements):
+            for span, kind in self._held(member_id, acknowledgements):
                 if kind is AcknowledgeType.RENEW:
-                    each.deadline_ms = now_ms + self.settings.lock_ms
+                    span.deadline_ms = now_ms + self.settings.lock_ms
                 else:
-                    self._unlock(each, complete=kind is not AcknowledgeType.RELEASE)
+                    self._unlock(span, complete=kind is not AcknowledgeType.RELEASE)
         finally:
             self._normalize()
 
     def _check_splits(self, acknowledgements: Sequence[Acknowledgement]) -> None:
         if len(self._ranges) + 2 * len(acknowledgements) > DELIVERY_RANGES.most:
             cuts = {offset for first, last, _ in acknowledgements for offset in (first, last + 1)}
-            cuts -= {each.first for each in self._ranges}
+            cuts -= {span.first for span in self._ranges}
             start, end = self.start_offset, self.end_offset
             if added := sum(start < offset < end for offset in cuts):
                 check(DELIVERY_RANGES, len(self._ranges) + added, ErrorCode.invalid_request)
@@ -187,22 +187,22 @@ class DeliveryWindow:
             if last >= self.end_offset:
                 code = ErrorCode.invalid_request if self._ranges else ErrorCode.invalid_record_state
                 raise GroupError(code, f"offset {last} has not been delivered")
-            for each in self._between(first, last):
-                if each.holder != member_id:
+            for span in self._between(first, last):
+                if span.holder != member_id:
                     raise GroupError(
                         ErrorCode.invalid_record_state,
-                        f"this member does not hold offset {each.first}; its lock may have expired",
+                        f"this member does not hold offset {span.first}; its lock may have expired",
                     )
-                changes.append((each, kind))
+                changes.append((span, kind))
         return changes
 
     def release(self, member_id: str) -> None:
         """Releases all records of a member."""
-        self._release(lambda each: each.holder == member_id)
+        self._release(lambda span: span.holder == member_id)
 
     def expire(self, now_ms: int) -> None:
         """Releases the records whose lock has expired."""
-        self._release(lambda each: each.holder is not None and each.deadline_ms <= now_ms)
+        self._release(lambda span: span.holder is not None and span.deadline_ms <= now_ms)
 
     def fit(self, log_start_offset: int, log_end_offset: int) -> None:
         """Forgets offsets that retention or a truncation has removed from the log."""
@@ -219,7 +219,7 @@ class DeliveryWindow:
             offset = max(offset, last + 1)
             if (room := self._room()) > 0:
                 self._extend(min(last, self.end_offset + room - 1) if exact else last)
-            yield from (each for each in self._between(first, last) if each.is_available)
+            yield from (span for span in self._between(first, last) if span.is_available)
             if last >= self.end_offset:
                 return
 
@@ -233,20 +233,20 @@ class DeliveryWindow:
     def _archive(self, first: int, last: int) -> None:
         if first <= last:
             self._extend(last)
-            for each in self._between(first, last):
-                if each.is_available:
-                    self._unlock(each, complete=True)
+            for span in self._between(first, last):
+                if span.is_available:
+                    self._unlock(span, complete=True)
 
     def _release(self, selects: Callable[[_Range], bool]) -> None:
-        for each in filter(selects, self._ranges):
-            self._unlock(each, complete=False)
+        for span in filter(selects, self._ranges):
+            self._unlock(span, complete=False)
         self._normalize()
 
-    def _unlock(self, each: _Range, *, complete: bool) -> None:
-        if not complete and each.deliveries >= self.settings.delivery_limit:
+    def _unlock(self, span: _Range, *, complete: bool) -> None:
+        if not complete and span.deliveries >= self.settings.delivery_limit:
             complete = True
-            self.exhausted += each.last - each.first + 1
-        each.complete, each.holder, each.deadline_ms = complete, None, 0
+            self.exhausted += span.last - span.first + 1
+        span.complete, span.holder, span.deadline_ms = complete, None, 0
         self.revision += 1
 
     def _between(self, first: int, last: int) -> list[_Range]:
@@ -263,11 +263,11 @@ class DeliveryWindow:
     def _normalize(self) -> None:
         """Merges equal neighbours and advances the start offset."""
         merged: list[_Range] = []
-        for each in self._ranges:
-            if not merged and each.complete:
-                self.start_offset = each.last + 1
-            elif merged and merged[-1].matches(each):
-                merged[-1].last = each.last
+        for span in self._ranges:
+            if not merged and span.complete:
+                self.start_offset = span.last + 1
+            elif merged and merged[-1].matches(span):
+                merged[-1].last = span.last
             else:
-                merged.append(each)
+                merged.append(span)
         self._ranges = merged

@@ -62,7 +62,9 @@ def fetch_token(login: OAuthLogin, timeout_s: float) -> Token:
         )
     claimed = _number(_claims(value).get("exp"))
     # The stated lifetime holds even if this machine's clock is ahead of the provider's.
-    lifetimes = [each for each in (stated_s, claimed and claimed - now) if each and each > 0]
+    lifetimes = [
+        seconds for seconds in (stated_s, claimed and claimed - now) if seconds and seconds > 0
+    ]
     if claimed and not lifetimes:
         raise UnauthenticatedError(
             f"the token from {ENDPOINT} has expired; renew it, or correct the clock"
@@ -99,7 +101,7 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
     if status in (408, 429) or status >= 500:
         raise unavailable(login, f"it answered with HTTP {status}")
     if status in (400, 401, 403):
-        said = [str(answer[each]) for each in ("error", "error_description") if each in answer]
+        said = [str(answer[key]) for key in ("error", "error_description") if key in answer]
         text = ": ".join(said) or f"HTTP {status}"
         for secret in (_basic(login), quote_plus(login.client_secret), login.client_secret):
             text = text.replace(secret, HIDDEN)

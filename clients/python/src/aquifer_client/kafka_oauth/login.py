@@ -112,7 +112,7 @@ def _take_extensions(
         if name.startswith(_EXTENSION)
     }
     listed = unused.pop(key, "")
-    found |= dict(each.strip().partition("=")[::2] for each in listed.split(",") if each.strip())
+    found |= dict(pair.strip().partition("=")[::2] for pair in listed.split(",") if pair.strip())
     for name, value in found.items():
         if name == "auth" or not re.fullmatch("[A-Za-z]+=[ -~]+", f"{name}={value}"):
             raise invalid(

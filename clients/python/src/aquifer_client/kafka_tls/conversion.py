@@ -27,7 +27,9 @@ def trusted_in_store(data: bytes, password: str) -> str:
     with _opening("truststore"):
         if data.startswith(jks.MAGIC):
             entries = jks.read_entries(data, password)
-            found = [x509.load_der_x509_certificate(c) for each in entries for c in each.chain[:1]]
+            found = [
+                x509.load_der_x509_certificate(c) for entry in entries for c in entry.chain[:1]
+            ]
         else:
             _, own, others = pkcs12.load_key_and_certificates(data, password.encode() or None)
             found = [own, *others] if own else others
@@ -45,7 +47,10 @@ def identity_in_store(data: bytes, password: str, key_password: str, seal: str) 
     if key is None or own is None:
         raise invalid(_KEYSTORE, f"has no key with a certificate; is it meant for {_TRUSTSTORE}?")
     # The other certificates are in any order, and may be unrelated.
-    chain, by_subject = [own], {each.subject: each for each in others if each != own}
+    chain, by_subject = (
+        [own],
+        {certificate.subject: certificate for certificate in others if certificate != own},
+    )
     while issuer := by_subject.pop(chain[-1].issuer, None):
         chain.append(issuer)
     return _joined(chain), _sealed(key, seal)
@@ -75,9 +80,9 @@ def key_in_text(name: str, text: str, password: str, seal: str) -> str:
 def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
     with _opening("keystore"):
         keys = [
-            (each.protected_key, list(map(x509.load_der_x509_certificate, each.chain)))
-            for each in jks.read_entries(data, password)
-            if each.protected_key
+            (entry.protected_key, list(map(x509.load_der_x509_certificate, entry.chain)))
+            for entry in jks.read_entries(data, password)
+            if entry.protected_key
         ]
     if not keys:
         raise invalid(_KEYSTORE, f"has no key; is it meant for {_TRUSTSTORE}?")
@@ -104,7 +109,7 @@ def _refolded(text: str) -> bytes:
 
 
 def _joined(certificates: list[x509.Certificate]) -> str:
-    return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
+    return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 
 
 def _sealed(key: PrivateKeyTypes, seal: str) -> str:

@@ -35,7 +35,7 @@ class Handshake:
         # In Java this only limits the newest version.
         if unused.pop("ssl.protocol", "").strip().upper() not in ("", "TLS", "SSL", *_VERSIONS):
             raise invalid("ssl.protocol", "must be TLSv1.2 or TLSv1.3")
-        names = {each.upper() for each in take_list(unused, _ENABLED)} or set(_VERSIONS)
+        names = {name.upper() for name in take_list(unused, _ENABLED)} or set(_VERSIONS)
         versions = {version for name, version in _VERSIONS.items() if name in names}
         if not versions or names - {*_VERSIONS, *_OLD_VERSIONS}:
             raise invalid(_ENABLED, "must list TLSv1.2, TLSv1.3 or both")
@@ -87,7 +87,7 @@ def _openssl_ciphers(suites: list[str]) -> str:
     """The TLS 1.2 suites among Java's names, under OpenSSL's."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_ciphers("ALL:!aNULL")
-    known = {each["name"] for each in context.get_ciphers()}
+    known = {cipher["name"] for cipher in context.get_ciphers()}
     found = []
     for suite in suites:
         if suite in _SUITES_1_3 or _OBSOLETE_SUITE.search(suite):

@@ -86,8 +86,8 @@ class Identity:
     def take(cls, unused: dict[str, str]) -> Self:
         """Removes its properties from `unused`."""
         location, key_file, chain, key, store_password, password = (
-            unused.pop(each, "")
-            for each in (
+            unused.pop(name, "")
+            for name in (
                 KEYSTORE,
                 KEY_FILE,
                 CHAIN,

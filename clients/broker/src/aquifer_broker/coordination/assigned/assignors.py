@@ -20,14 +20,16 @@ _MAX_BALANCING_STEPS: Final = 1_000_000
 def by_topic(partitions: Iterable[PartitionKey]) -> dict[KafkaUuid, list[int]]:
     """Groups partition numbers by topic, in order."""
     topics: dict[KafkaUuid, list[int]] = {}
-    for topic_id, number in sorted(partitions, key=lambda each: (each[0].raw, each[1])):
+    for topic_id, number in sorted(
+        partitions, key=lambda partition: (partition[0].raw, partition[1])
+    ):
         topics.setdefault(topic_id, []).append(number)
     return topics
 
 
 def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
     """Evens out partition counts, and moves a partition only if that improves the balance."""
-    owners = {each: member for member, owned in previous.items() for each in owned}
+    owners = {partition: member for member, owned in previous.items() for partition in owned}
     load = dict.fromkeys(subscriptions, 0)
     pools = []
     for members, partitions in _pools(subscriptions).items():
@@ -89,7 +91,7 @@ def ranges(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
             for index, member in enumerate(members[: len(numbers)]):
                 start = index * size + min(index, extra)
                 end = start + size + (index < extra)
-                assignment[member].update((topic_id, each) for each in numbers[start:end])
+                assignment[member].update((topic_id, number) for number in numbers[start:end])
     return assignment
 
 
@@ -119,13 +121,17 @@ def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[Partition
     places = {member: place for place, member in enumerate(subscriptions)}
     pools = {
         tuple(
-            sorted((each for kind in kinds for each in alike[kind]), key=places.__getitem__)
+            sorted(
+                (partition for kind in kinds for partition in alike[kind]), key=places.__getitem__
+            )
         ): pool
         for kinds, pool in shared.items()
         if pool
     }
     # Interleaves the topics, so that moving the tail of a list spreads each of them.
-    return {members: sorted(pool, key=lambda each: each[1]) for members, pool in pools.items()}
+    return {
+        members: sorted(pool, key=lambda partition: partition[1]) for members, pool in pools.items()
+    }
 
 
 ASSIGNORS: Final[Mapping[str, Callable[[Subscriptions, Assignment], Assignment]]] = {

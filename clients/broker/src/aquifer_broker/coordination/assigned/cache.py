@@ -172,7 +172,7 @@ class GroupCache:
 
     def drop(self, moved: Moved) -> None:
         """Forgets groups."""
-        for entry in [each for key, each in self.entries.items() if moved(key)]:
+        for entry in [cached for key, cached in self.entries.items() if moved(key)]:
             self.discard(entry)
 
     def discard(self, entry: Entry) -> None:

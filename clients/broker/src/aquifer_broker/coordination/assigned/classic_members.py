@@ -39,15 +39,17 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
     )
     if classic.protocol_type != GroupType.CONSUMER:
         raise refusal
-    unread_bytes = sum(len(each.protocols[0][1]) + len(each.assignment) for each in classic.members)
+    unread_bytes = sum(
+        len(member.protocols[0][1]) + len(member.assignment) for member in classic.members
+    )
     check(CONVERTED_GROUP, unread_bytes)
     group = HeartbeatGroup(GroupType.CONSUMER, now_ms)
     group.epoch = classic.generation_id
-    for each in classic.members:
+    for classic_member in classic.members:
         try:
-            topics, owned = _subscription(each.protocols[0][1], view)
-            if each.assignment:
-                assignment = _read(ConsumerProtocolAssignment, each.assignment)
+            topics, owned = _subscription(classic_member.protocols[0][1], view)
+            if classic_member.assignment:
+                assignment = _read(ConsumerProtocolAssignment, classic_member.assignment)
                 # librdkafka echoes the sticky assignor's state, which the coordinator does not need.
                 if assignment.user_data and classic.protocol_name != "cooperative-sticky":
                     raise refusal
@@ -55,14 +57,14 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
         except GroupError:
             raise refusal from None
         member = Member(
-            member_id=each.member_id,
+            member_id=classic_member.member_id,
             epoch=group.epoch,
             min_commit_epoch=group.epoch,
-            client_id=each.client_id,
-            client_host=each.client_host,
-            instance_id=each.group_instance_id,
-            rebalance_timeout_ms=max(0, each.rebalance_timeout_ms),
-            classic_session_timeout_ms=each.session_timeout_ms,
+            client_id=classic_member.client_id,
+            client_host=classic_member.client_host,
+            instance_id=classic_member.group_instance_id,
+            rebalance_timeout_ms=max(0, classic_member.rebalance_timeout_ms),
+            classic_session_timeout_ms=classic_member.session_timeout_ms,
             topics=topics,
             target=owned,
             assigned=owned,
@@ -129,8 +131,8 @@ def _read(schema: Any, data: bytes) -> Any:
 def _partitions(topics: Iterable[Any], view: ClusterView) -> set[PartitionKey]:
     return {
         (topic.topic_id, number)
-        for each in topics
-        if (topic := view.topic(each.topic))
-        for number in each.partitions
+        for assigned in topics
+        if (topic := view.topic(assigned.topic))
+        for number in assigned.partitions
         if 0 <= number < len(topic.partitions)
     }

@@ -18,7 +18,7 @@ from aquifer_broker.coordination.limits import check
 
 logger = structlog.get_logger(__name__)
 
-_FIELDS: Final = tuple(each.name for each in fields(Member))
+_FIELDS: Final = tuple(field.name for field in fields(Member))
 _DEFAULTS: Final = {name: getattr(Member(member_id=""), name) for name in _FIELDS[1:]}
 _PACKED_CLASSIC_FROM_BYTES: Final = 64 << 10
 # A broker that does not store classic groups takes the document for an empty consumer group. It deletes
@@ -58,7 +58,7 @@ def encode_group(group: HeartbeatGroup) -> str:
 
 def encode_classic(group_id: str, record: GroupRecord) -> str:
     """Encodes a classic group; without its members if they are too large. May run in a thread."""
-    values = _values(record) | {"members": [_classic_member(each) for each in record.members]}
+    values = _values(record) | {"members": [_classic_member(member) for member in record.members]}
     text = _json(values)
     if len(text) >= _PACKED_CLASSIC_FROM_BYTES:
         text = _json({"packed": pack_text(text)})
@@ -101,11 +101,11 @@ def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:
 
 
 def _values(record: GroupRecord | MemberRecord) -> dict[str, Any]:
-    return {each.name: getattr(record, each.name) for each in fields(record)}
+    return {field.name: getattr(record, field.name) for field in fields(record)}
 
 
 def _known(kind: type[GroupRecord | MemberRecord], values: dict[str, Any]) -> dict[str, Any]:
-    return {each.name: values[each.name] for each in fields(kind) if each.name in values}
+    return {field.name: values[field.name] for field in fields(kind) if field.name in values}
 
 
 def _classic_member(member: MemberRecord) -> dict[str, Any]:
@@ -139,4 +139,4 @@ def _decode(value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     topics = ((KafkaUuid.parse(topic), numbers) for topic, numbers in value.items())
-    return {(topic_id, each) for topic_id, numbers in topics for each in numbers}
+    return {(topic_id, number) for topic_id, numbers in topics for number in numbers}

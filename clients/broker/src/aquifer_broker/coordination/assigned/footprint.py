@@ -35,7 +35,7 @@ class Footprint:
 
     def regexes(self) -> set[str]:
         """The regexes in use."""
-        return {each[0] for each in self._regex_subscriptions}
+        return {subscription[0] for subscription in self._regex_subscriptions}
 
     def check(self, member: Member, replaced_id: str) -> int:
         """The growth in bytes if a member took another's place, or its own.

@@ -98,8 +98,8 @@ class HeartbeatGroup:
         if self._is_outdated and self.kind is GroupType.CONSUMER:
             return "Assigning"
         is_stable = self.kind is GroupType.SHARE or all(
-            each.epoch == self.epoch and each.assigned == each.target
-            for each in self.members.values()
+            member.epoch == self.epoch and member.assigned == member.target
+            for member in self.members.values()
         )
         return "Stable" if is_stable else "Reconciling"
 
@@ -250,8 +250,10 @@ class HeartbeatGroup:
 
     def subscribed_topics(self) -> set[str]:
         """The topics that any member subscribes to, as far as regexes are resolved."""
-        distinct = {_subscription(each): each for each in self.members.values()}
-        return {name for each in distinct.values() for name in self._topics_of(each)}
+        distinct = {_subscription(member): member for member in self.members.values()}
+        return {
+            name for subscription in distinct.values() for name in self._topics_of(subscription)
+        }
 
     def _topics_of(self, member: Member) -> set[str]:
         matches = self._matches.get(member.regex, frozenset())
@@ -291,7 +293,7 @@ class HeartbeatGroup:
             member.hidden_topics = []
         elif (matches := self._matches.get(member.regex)) is not None:
             member.hidden_topics = sorted(
-                each for each in matches if not request.allows_topic(each)
+                name for name in matches if not request.allows_topic(name)
             )
         return member
 
@@ -308,14 +310,14 @@ class HeartbeatGroup:
 
     def _topics_bytes(self, names: Collection[str]) -> int:
         topics = filter(None, map(self._topics.get, names))
-        return sum(MATCH_BYTES + PARTITION_BYTES * len(each.partitions) for each in topics)
+        return sum(MATCH_BYTES + PARTITION_BYTES * len(topic.partitions) for topic in topics)
 
     def _narrow_target(self, member: Member) -> None:
         """An outdated target must not give a member topics that it has dropped or may not see."""
         if member.target and (not member.regex or member.regex in self._matches):
             topics = filter(None, map(self._topics.get, self._topics_of(member)))
-            wanted = {each.topic_id for each in topics}
-            member.target = {each for each in member.target if each[0] in wanted}
+            wanted = {topic.topic_id for topic in topics}
+            member.target = {partition for partition in member.target if partition[0] in wanted}
             # The next assignment must run even if the subscription changes back.
             self.inputs = ""
 
@@ -360,9 +362,9 @@ class HeartbeatGroup:
         self._unhold(member.revoking)
 
     def _unhold(self, partitions: Collection[PartitionKey]) -> None:
-        for each in partitions:
-            if (holders := self._held.pop(each)) > 1:
-                self._held[each] = holders - 1
+        for partition in partitions:
+            if (holders := self._held.pop(partition)) > 1:
+                self._held[partition] = holders - 1
 
     def _is_assignment_due(self, now_ms: int) -> bool:
         if not self._is_outdated or not self.regexes() <= self._matches.keys():
@@ -375,13 +377,13 @@ class HeartbeatGroup:
         if not self._is_assignment_due(now_ms):
             return
         self._is_outdated = False
-        votes = Counter(each.assignor for each in self.members.values())
+        votes = Counter(member.assignor for member in self.members.values())
         assignor = max(settings.assignors, key=votes.__getitem__)
         subscriptions, digest = self._assignor_inputs(assignor)
         self._assigned_ms = now_ms
         if digest == self.inputs:
             return
-        previous = {member_id: each.target for member_id, each in self.members.items()}
+        previous = {member_id: member.target for member_id, member in self.members.items()}
         for member_id, target in ASSIGNORS[assignor](subscriptions, previous).items():
             if target != previous[member_id]:
                 self.members[member_id].target = target
@@ -400,7 +402,7 @@ class HeartbeatGroup:
                 names = sorted(filter(self._topics.__contains__, self._topics_of(member)))
                 self._subscribed.update(names)
                 topics = [self._topics[name] for name in names]
-                counts = {each.topic_id: len(each.partitions) for each in topics}
+                counts = {topic.topic_id: len(topic.partitions) for topic in topics}
                 text = repr([(topic_id.raw, count) for topic_id, count in counts.items()])
                 found = resolved[key] = counts, hashlib.sha256(text.encode()).digest()
             subscriptions[member.member_id] = found[0]
@@ -437,7 +439,11 @@ class HeartbeatGroup:
 
     def _available(self, member: Member) -> set[PartitionKey]:
         """The part of a member's target that no member holds."""
-        return {each for each in member.target - member.assigned if each not in self._held}
+        return {
+            partition
+            for partition in member.target - member.assigned
+            if partition not in self._held
+        }
 
 
 def _stable_id(member: Member) -> str:

@@ -237,7 +237,7 @@ class GroupCoordinator:
         refusal = self.refusal(group_id)
         if refusal is not ErrorCode.none:
             return refusal
-        partitions = [(each.topic, each.partition) for each in offsets]
+        partitions = [(offset.topic, offset.partition) for offset in offsets]
         async with self.writing(group_id, partitions):
             while True:
                 try:

@@ -76,17 +76,17 @@ class Group:
     def restore(self, record: GroupRecord, now_ms: int) -> None:
         """Makes a new group continue a stored one, whatever the limits. Sessions start anew."""
         self.generation_id, self.protocol_type = record.generation_id, record.protocol_type
-        for each in record.members:
+        for stored in record.members:
             member = Member(
-                member_id=each.member_id,
-                group_instance_id=each.group_instance_id,
-                client_id=each.client_id,
-                client_host=each.client_host,
-                session_timeout_ms=each.session_timeout_ms,
-                rebalance_timeout_ms=each.rebalance_timeout_ms,
+                member_id=stored.member_id,
+                group_instance_id=stored.group_instance_id,
+                client_id=stored.client_id,
+                client_host=stored.client_host,
+                session_timeout_ms=stored.session_timeout_ms,
+                rebalance_timeout_ms=stored.rebalance_timeout_ms,
                 protocol_type=record.protocol_type or "",
-                protocols=each.protocols,
-                assignment=each.assignment,
+                protocols=stored.protocols,
+                assignment=stored.assignment,
             )
             self.members.add(member)
             self._assignments_bytes += len(member.assignment)
@@ -123,7 +123,7 @@ class Group:
             self.unsaved = None
         elif error is ErrorCode.none:
             # Those that wait for a newer record, or for one that it replaced, wait on.
-            places = (n for n, (each, _) in enumerate(self._after_save, 1) if each is record)
+            places = (n for n, (saved, _) in enumerate(self._after_save, 1) if saved is record)
             count = next(places, 0)
         done, self._after_save = self._after_save[:count], self._after_save[count:]
         for _, then in done:
@@ -425,14 +425,16 @@ class Group:
         deadlines = [member.session_deadline_ms for member in self.members if member.may_expire]
         deadlines += self.members.pending.values()
         deadlines += [
-            each for each in (self._join_deadline_ms, self._sync_deadline_ms) if each is not None
+            deadline_ms
+            for deadline_ms in (self._join_deadline_ms, self._sync_deadline_ms)
+            if deadline_ms is not None
         ]
         return min(deadlines, default=None)
 
     def next_tick_ms(self) -> int | None:
         """A time no later than `next_deadline_ms`, found without visiting the members."""
         times = (self._earliest_expiry_ms, self._join_deadline_ms, self._sync_deadline_ms)
-        return min((each for each in times if each is not None), default=None)
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
     def _expiry(self, deadline_ms: int) -> int:
         if self._earliest_expiry_ms is None or deadline_ms < self._earliest_expiry_ms:
@@ -518,11 +520,11 @@ class Group:
         if member.member_id == leader_id:
             members = [
                 JoinedMember(
-                    member_id=each.member_id,
-                    group_instance_id=each.group_instance_id,
-                    metadata=each.metadata(self.protocol_name),
+                    member_id=member.member_id,
+                    group_instance_id=member.group_instance_id,
+                    metadata=member.metadata(self.protocol_name),
                 )
-                for each in self.members
+                for member in self.members
             ]
         return JoinResult(
             error=ErrorCode.none,

@@ -154,7 +154,7 @@ class GroupMembers:
         names = set(names)
         if not protocol_type or not names:
             return False
-        other = next((each for each in self._members.values() if each.member_id != but), None)
+        other = next((member for member in self._members.values() if member.member_id != but), None)
         if other is None:
             return True
         excluded = self._members.get(but or "")

@@ -25,11 +25,11 @@ def plan_expiry(
     was_in_use = empty_since_ms is not None and expiry_time_ms - empty_since_ms < retention_ms
     return OffsetExpiry(
         topics=tuple(
-            each.topic
-            for each in due
+            offsets.topic
+            for offsets in due
             if subscribed is not None
-            and each.topic not in subscribed
-            and (each.by_own_retention or (each.by_default_retention and not was_in_use))
+            and offsets.topic not in subscribed
+            and (offsets.by_own_retention or (offsets.by_default_retention and not was_in_use))
         ),
         expiry_time_ms=expiry_time_ms,
         retention_ms=None if was_in_use else retention_ms,

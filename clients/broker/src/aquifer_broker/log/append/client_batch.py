@@ -62,7 +62,7 @@ _ZSTD: Final = int(CompressionCodec.ZSTD)
 _LOG_APPEND_TIME: Final = TimestampType.LOG_APPEND_TIME
 # By `compression.type`. With `producer`, a batch keeps its own.
 _TARGET_CODECS: Final[dict[str, int]] = {
-    each.name.lower() if each else "uncompressed": each for each in CompressionCodec
+    codec.name.lower() if codec else "uncompressed": codec for codec in CompressionCodec
 }
 _MAX_RECORD_ERRORS: Final = 1000
 # Input that keeps rebuilding their code tables is slow to decompress, however little it yields.

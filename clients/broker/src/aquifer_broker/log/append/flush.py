@@ -32,13 +32,15 @@ async def flush_log(state: LogState, offset: int) -> None:
                 segment.save_indexes()
                 descriptors.append(pins.enter_context(segment.log_file.pinned()))
             await on_disk(_fsync, state, segments, descriptors)
-        state.finished = [each for each in state.finished if each not in segments]
+        state.finished = [segment for segment in state.finished if segment not in segments]
         state.recovery_point = max(state.recovery_point, min(offset, state.log_end_offset))
 
 
 def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
     # Retention may have deleted some in the meantime.
-    finished = [each for each in state.finished if state.segments.get(each.base_offset) is each]
+    finished = [
+        segment for segment in state.finished if state.segments.get(segment.base_offset) is segment
+    ]
     state.finished = finished
     if offset <= state.recovery_point:
         return list(finished)

@@ -173,7 +173,7 @@ class LogCompactor:
             segments.append(segment)
         due = (
             _size(dirty) >= max(1, _size(segments) * state.config.min_cleanable_dirty_ratio)
-            or any(self._is_overdue(each, now_ms) for each in dirty[:1])
+            or any(self._is_overdue(segment, now_ms) for segment in dirty[:1])
             or state.cleaned.next_horizon_ms <= now_ms
         )
         # After a restart the high watermark can be below the checkpoint for a while.
@@ -193,26 +193,28 @@ class LogCompactor:
         batches = BatchFilter(
             end_offset=self._round_end,
             high_watermark=high_watermark,
-            aborted=(entry for each in state.segments for entry in each.transaction_index.entries),
+            aborted=(
+                entry for segment in state.segments for entry in segment.transaction_index.entries
+            ),
             producers={
-                each.producer_id: (each.epoch, each.last_offset)
-                for each in state.producers.entries()
+                producer.producer_id: (producer.epoch, producer.last_offset)
+                for producer in state.producers.entries()
             },
             now_ms=now_ms,
             # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
             delete_retention_ms=state.config.delete_retention_ms + max(0, clock.now_ms() - now_ms),
         )
-        dirty = [each for each in segments if state.end_of(each) > start]
+        dirty = [segment for segment in segments if state.end_of(segment) > start]
         await on_disk(batches.index, self._read(dirty), start, settings.dedupe_buffer_size)
         removed_bytes = 0
         # Oldest first, so that a value is gone before its tombstone, and data before its marker.
         for group in self._groups(
-            [each for each in segments if each.base_offset < batches.end_offset]
+            [segment for segment in segments if segment.base_offset < batches.end_offset]
         ):
             staged = await on_disk(self._rewrite, group, batches)
             async with self._lock:
                 self._check()
-                if any(state.segments.get(each.base_offset) is not each for each in group):
+                if any(state.segments.get(segment.base_offset) is not segment for segment in group):
                     raise _RoundAbortedError
                 if staged is not None:
                     with self._guard:
@@ -282,7 +284,9 @@ class LogCompactor:
             create=True,
         )
         aborts = {
-            entry.last_offset: entry for each in group for entry in each.transaction_index.entries
+            entry.last_offset: entry
+            for segment in group
+            for entry in segment.transaction_index.entries
         }
         changed = len(group) > 1
         with closing(staged.log_file):
@@ -309,4 +313,4 @@ class LogCompactor:
 
 
 def _size(segments: Sequence[LogSegment]) -> int:
-    return sum(each.size_bytes for each in segments)
+    return sum(segment.size_bytes for segment in segments)

@@ -129,7 +129,7 @@ def recover_kafka_swaps(directory: Path) -> None:
             except CorruptRecordError as error:
                 logger.error("corrupt_swap_file_ignored", path=str(log_file), error=str(error))
                 continue
-        for path in sorted(files, key=lambda each: LOG_SUFFIX not in each.suffixes):
+        for path in sorted(files, key=lambda file: LOG_SUFFIX not in file.suffixes):
             path.rename(path.with_suffix(""))
     fsync_directory(directory)
 

@@ -55,12 +55,12 @@ def admit_log_dirs(
                 dirs.append(open_dir(path))
             except LogStorageError:
                 failed.append(path)
-        known = KnownDirs.merged(each.known for each in dirs)
+        known = KnownDirs.merged(log_dir.known for log_dir in dirs)
         present = _present(dirs)
         _check_lost(present, lost, known)
     except BaseException:
-        for each in dirs:
-            each.close()
+        for log_dir in dirs:
+            log_dir.close()
         raise
     known = KnownDirs(paths=known.paths, given_up=known.given_up | frozenset(lost))
     for directory_id in present.keys() & known.given_up:
@@ -83,13 +83,13 @@ def admit_log_dirs(
 
 def _present(dirs: Sequence[LogDir]) -> dict[KafkaUuid, LogDir]:
     present: dict[KafkaUuid, LogDir] = {}
-    for each in dirs:
-        if each.id == KafkaUuid.ZERO:
+    for log_dir in dirs:
+        if log_dir.id == KafkaUuid.ZERO:
             continue
-        other = present.setdefault(each.id, each)
-        if other is not each:
+        other = present.setdefault(log_dir.id, log_dir)
+        if other is not log_dir:
             raise InvalidConfigurationError(
-                f"log.dirs={str(each.path)!r} is not valid: it has the same directory id {each.id}"
+                f"log.dirs={str(log_dir.path)!r} is not valid: it has the same directory id {log_dir.id}"
                 f" as {other.path}, so one is a copy; list only the one that the broker used last"
             )
     return present
@@ -108,28 +108,28 @@ def _check_lost(
 
 def _identify_new(dirs: Sequence[LogDir], away: Mapping[KafkaUuid, str]) -> None:
     held = {path: directory_id for directory_id, path in away.items()}
-    for each in dirs:
-        if each.id != KafkaUuid.ZERO:
+    for log_dir in dirs:
+        if log_dir.id != KafkaUuid.ZERO:
             continue
-        if (directory_id := held.get(str(each.path))) is not None:
+        if (directory_id := held.get(str(log_dir.path))) is not None:
             _refuse(
-                each,
+                log_dir,
                 "it has no meta.properties, but the broker used a disk here (directory id"
                 f" {directory_id}): mount that disk, or if it is permanently lost, set"
                 f" {LOST_DIRS_KEY}={directory_id}",
             )
             continue
         # It goes offline if it fails now.
-        with suppress(LogStorageError), each.guard:
-            each.identify()
+        with suppress(LogStorageError), log_dir.guard:
+            log_dir.identify()
 
 
 def _remember(dirs: Sequence[LogDir], known: KnownDirs) -> None:
-    online = [each for each in dirs if each.guard.online]
-    now = known.with_present({each.id: str(each.path) for each in online})
-    for each in online:
-        with suppress(LogStorageError), each.guard:
-            each.remember(now)
+    online = [log_dir for log_dir in dirs if log_dir.guard.online]
+    now = known.with_present({log_dir.id: str(log_dir.path) for log_dir in online})
+    for log_dir in online:
+        with suppress(LogStorageError), log_dir.guard:
+            log_dir.remember(now)
 
 
 def _missing(
@@ -140,18 +140,20 @@ def _missing(
 ) -> list[str]:
     # A path that cannot be opened is either a known missing dir or has unknown contents.
     refused = [
-        each.path for each in dirs if not each.guard.online and each.id not in known.given_up
+        log_dir.path
+        for log_dir in dirs
+        if not log_dir.guard.online and log_dir.id not in known.given_up
     ]
     paths = dict.fromkeys(map(str, (*failed, *refused)))
-    given_up = {known.paths[each] for each in known.given_up if each in known.paths}
+    given_up = {known.paths[dir_id] for dir_id in known.given_up if dir_id in known.paths}
     ids = {path: directory_id for directory_id, path in away.items()}
     missing = [
         f"{path} (directory id {ids[path]})" if path in ids else path
         for path in dict.fromkeys((*paths, *ids))
         if path in ids or path not in given_up
     ]
-    for each in missing:
-        logger.error("log_dir_missing", log_dir=each)
+    for dir_id in missing:
+        logger.error("log_dir_missing", log_dir=dir_id)
     return missing
 
 

@@ -32,7 +32,7 @@ class ConflictingLogs:
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
         """The conflicting partitions that have a directory in a log dir."""
         for key, found in self._found.items():
-            if any(each.home is log_dir for each in found):
+            if any(candidate.home is log_dir for candidate in found):
                 yield key
 
     def sort_out(self, key: _Key, found: Iterable[FoundLog]) -> FoundLog | None:
@@ -58,7 +58,7 @@ class ConflictingLogs:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         rivals = self._found.get(key, [])
-        ours = [each for each in rivals if each.topic_id in (None, topic_id_partition.topic_id)]
+        ours = [rival for rival in rivals if rival.topic_id in (None, topic_id_partition.topic_id)]
         if len(ours) == 1 and self._may_be_behind(ours[0]):
             raise LogStorageError(
                 f"{topic_id_partition} may have newer records in an unavailable log dir, directory"
@@ -67,7 +67,7 @@ class ConflictingLogs:
         if len(ours) > 1:
             raise LogStorageError(
                 f"{topic_id_partition} is in several log dirs,"
-                f" {' and '.join(str(each.path) for each in ours)}: cannot determine which copy is"
+                f" {' and '.join(str(candidate.path) for candidate in ours)}: cannot determine which copy is"
                 " current; move the outdated ones out of their log dirs and restart the broker"
             )
         kept = ours[0] if ours else None
@@ -76,10 +76,10 @@ class ConflictingLogs:
 
     def disown(self, key: _Key, keep: FoundLog | None = None) -> None:
         """Puts directories of a partition aside, under names ending in `-stray`. Idempotent. Blocks."""
-        for each in self._found.pop(key, []):
-            if each is not keep:
-                logger.warning("duplicate_log_put_aside", path=str(each.path))
-                _put_aside(key, each)
+        for candidate in self._found.pop(key, []):
+            if candidate is not keep:
+                logger.warning("duplicate_log_put_aside", path=str(candidate.path))
+                _put_aside(key, candidate)
 
 
 def _put_aside(key: _Key, found: FoundLog) -> None:

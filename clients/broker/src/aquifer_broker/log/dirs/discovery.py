@@ -35,7 +35,7 @@ class FoundLog:
         """Inspect a directory; a disk failure leaves its state unknown. Blocks."""
         try:
             with home.guard:
-                segments = sorted(each for each in path.iterdir() if each.suffix == LOG_SUFFIX)
+                segments = sorted(file for file in path.iterdir() if file.suffix == LOG_SUFFIX)
                 return cls(
                     home=home,
                     path=path,

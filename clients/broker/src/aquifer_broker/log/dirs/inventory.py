@@ -76,7 +76,7 @@ def _stray_partition(name: str) -> tuple[str, int] | None:
 
 
 def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalLog | None:
-    segments = sorted(each for each in _children(path) if each.suffix == files.LOG_SUFFIX)
+    segments = sorted(file for file in _children(path) if file.suffix == files.LOG_SUFFIX)
     if not segments:
         return None
     topic_id = _read(path / files.PARTITION_METADATA_NAME, parse_partition_metadata)
@@ -91,7 +91,7 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
         topic=key[0],
         topic_id="" if topic_id is None else str(topic_id),
         partition=key[1],
-        leader_epoch=max((each.epoch for each in epochs), default=-1),
+        leader_epoch=max((entry.epoch for entry in epochs), default=-1),
         start_offset=start_offset,
         modified_ms=modified_ms,
         empty=empty,

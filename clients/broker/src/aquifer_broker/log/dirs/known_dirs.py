@@ -55,11 +55,11 @@ class KnownDirs:
         return json.dumps(content, indent=1, sort_keys=True).encode() + b"\n"
 
     @classmethod
-    def merged(cls, each: Iterable["KnownDirs"]) -> "KnownDirs":
+    def merged(cls, records: Iterable["KnownDirs"]) -> "KnownDirs":
         """The union of the given records."""
         paths: dict[KafkaUuid, str] = {}
         given_up: set[KafkaUuid] = set()
-        for known in each:
+        for known in records:
             paths.update(known.paths)
             given_up |= known.given_up
         return cls(paths=paths, given_up=frozenset(given_up))

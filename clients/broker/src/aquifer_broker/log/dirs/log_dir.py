@@ -253,10 +253,10 @@ class LogDir:
 
 def _make(path: Path) -> None:
     """Creates a dir and its parents durably, so that a crash cannot lose their contents."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [ancestor for ancestor in (path, *path.parents) if not ancestor.exists()]
     path.mkdir(parents=True, exist_ok=True)
-    for each in missing:
-        fsync_directory(each.parent)
+    for created in missing:
+        fsync_directory(created.parent)
 
 
 def unique_name(name: str, suffix: str) -> str:

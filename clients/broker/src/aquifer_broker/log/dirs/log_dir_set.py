@@ -108,7 +108,9 @@ class LogDirSet:
 
     def previous_broker_epoch(self) -> int:
         """The broker epoch in which every dir was closed cleanly; -1 if there is none."""
-        epochs = {each.previous_broker_epoch if each.was_clean else -1 for each in self._dirs}
+        epochs = {
+            log_dir.previous_broker_epoch if log_dir.was_clean else -1 for log_dir in self._dirs
+        }
         return epochs.pop() if len(epochs) == 1 and not self._missing else -1
 
     def stored(self) -> dict[_Key, KafkaUuid | None]:
@@ -191,7 +193,7 @@ class LogDirSet:
             return home
         if not self.online:
             raise LogStorageError("every log dir is offline")
-        home = min(self.online, key=lambda each: len(self._load[each]))
+        home = min(self.online, key=lambda log_dir: len(self._load[log_dir]))
         self._check_name_is_free(home, key)
         self._count_in(home, key)
         return home
@@ -234,10 +236,10 @@ class LogDirSet:
             InvalidConfigurationError: It is not in `log.dirs`.
             LogStorageError: It is offline.
         """
-        for each in self._dirs:
-            if each.path == path.absolute():
-                each.guard.check()
-                return each
+        for log_dir in self._dirs:
+            if log_dir.path == path.absolute():
+                log_dir.guard.check()
+                return log_dir
         if path.absolute() in self._paths:
             raise LogStorageError(f"log dir {path} is offline")
         raise InvalidConfigurationError(f"{path} is not one of log.dirs")
@@ -333,5 +335,5 @@ class LogDirSet:
 
     def _may_be_behind(self, found: FoundLog) -> bool:
         """Whether the log may have continued in an offline dir."""
-        there = {each.id for each in self.online} | self._given_up
+        there = {log_dir.id for log_dir in self.online} | self._given_up
         return bool(self._missing) and found.moving_to not in there | {None}

@@ -29,7 +29,7 @@ def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
         InvalidConfigurationError: A parent is another broker's, or is not writable.
     """
     with ExitStack() as held:
-        unique = dict.fromkeys(each.resolve() for each in parents)
+        unique = dict.fromkeys(parent.resolve() for parent in parents)
         try:
             dirs = tuple(
                 held.enter_context(_emptied(parent))
@@ -89,8 +89,8 @@ def _locked(directory: Path) -> Iterator[None]:
 
 
 def _empty(directory: Path) -> None:
-    for each in directory.iterdir():
-        if each.is_dir() and not each.is_symlink():
-            shutil.rmtree(each)
+    for child in directory.iterdir():
+        if child.is_dir() and not child.is_symlink():
+            shutil.rmtree(child)
         else:
-            each.unlink()
+            child.unlink()

@@ -68,7 +68,7 @@ class LogTrash:
 
     def topic_ids(self) -> set[KafkaUuid]:
         """Returns the topics that have a log here."""
-        return {each.topic_id for each in tuple(self._logs)}
+        return {log.topic_id for log in tuple(self._logs)}
 
     def of_topics(self, topic_ids: Collection[KafkaUuid]) -> list[TrashedLog]:
         """Returns their logs."""
@@ -84,9 +84,9 @@ class LogTrash:
         for home in homes:
             with suppress(LogStorageError), home.guard:
                 found += filter(
-                    None, (_read(home, each) for each in home.path.glob(f"*{STRAY_SUFFIX}"))
+                    None, (_read(home, path) for path in home.path.glob(f"*{STRAY_SUFFIX}"))
                 )
-        for _, log in sorted(found, key=lambda each: each[0]):
+        for _, log in sorted(found, key=lambda pair: pair[0]):
             self._logs[log.topic_id_partition] = log
 
     def add(self, log: TrashedLog) -> None:
@@ -155,7 +155,7 @@ class LogTrash:
                     if lacking <= 0:
                         break
                     chosen.append(log)
-                    lacking -= sum(each.stat().st_size for each in log.directory.glob("*"))
+                    lacking -= sum(file.stat().st_size for file in log.directory.glob("*"))
         return chosen
 
 

@@ -54,7 +54,9 @@ def describe_from(
         end_offset=segment.end_offset - 1,
         size_bytes=segment.size_of(batches),
         max_timestamp_ms=max_timestamp_ms,
-        has_aborted_transactions=any(each.last_offset >= base_offset for each in aborted),
+        has_aborted_transactions=any(
+            transaction.last_offset >= base_offset for transaction in aborted
+        ),
     )
 
 
@@ -72,9 +74,9 @@ async def materialised_data(
     segment.check()
     batches = range(segment.number_of(offset), len(segment.files))
     transactions = b"".join(
-        transaction_index.encode_entry(each)
-        for each in aborted
-        if each.last_offset >= segment.offsets[batches.start]
+        transaction_index.encode_entry(transaction)
+        for transaction in aborted
+        if transaction.last_offset >= segment.offsets[batches.start]
     )
     offsets, times = await _indexes(segment, batches, interval_bytes)
     return LogSegmentData(

@@ -58,13 +58,13 @@ class DisklessLog(WalRecords):
         active = state.segments.diskless.get(state.segments.active)
         if active is not None and active.offsets[0] <= offset < active.offsets[-1]:
             return active, range(active.number_of(offset), active.number_of(bound))
-        for each in state.segments_in_step(offset):
-            if each.base_offset >= bound:
+        for candidate in state.segments_in_step(offset):
+            if candidate.base_offset >= bound:
                 break
-            segment = state.segments.diskless.get(each)
+            segment = state.segments.diskless.get(candidate)
             if segment is None:
                 with self._guard:
-                    place = each.find_records(offset, bound)
+                    place = candidate.find_records(offset, bound)
                 if place is not None and not place.is_empty:
                     return None
             elif offset < segment.end_offset:

@@ -134,8 +134,8 @@ class WalRecords(ABC):
         """Serves and tiers fillers for the batches of a segment that end in these offsets. Reads in progress are repeated."""
         numbers = (
             number
-            for each in lost
-            for number in range(segment.number_of(each.start), segment.number_of(each.stop))
+            for gap in lost
+            for number in range(segment.number_of(gap.start), segment.number_of(gap.stop))
             if segment.files[number]
         )
         self._replace(segment, numbers)

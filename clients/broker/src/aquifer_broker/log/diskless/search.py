@@ -36,9 +36,9 @@ async def find_newest(
     """Has `search` look for the largest readable timestamp of the segments, or else for `least_ms`."""
     while True:
         newest_ms = least_ms
-        for each in segments:
-            batches = _readable(state, each)
-            times_ms = each.max_timestamps[batches.start : batches.stop]
+        for segment in segments:
+            batches = _readable(state, segment)
+            times_ms = segment.max_timestamps[batches.start : batches.stop]
             newest_ms = max(newest_ms, max(times_ms, default=-1))
         # The local log start rises if the search finds that a WAL file is gone.
         with suppress(OffsetOutOfRangeError):

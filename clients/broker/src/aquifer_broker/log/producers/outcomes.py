@@ -22,11 +22,11 @@ def with_outcomes(
     """`data` is the snapshot before `offset`."""
     try:
         producers = decode_producers(data)
-        starts = {each.entry.current_txn_first_offset for each in producers} - {-1}
+        starts = {producer.entry.current_txn_first_offset for producer in producers} - {-1}
         decided = set(filter(state.producers.is_decided, starts))
         if not decided:
             return data
-        aborted = {each.first_offset for each in aborted_between(offset, offset)}
+        aborted = {transaction.first_offset for transaction in aborted_between(offset, offset)}
     except CorruptIndexError as error:
         logger.warning(
             "transaction_outcomes_not_stored",
@@ -36,8 +36,8 @@ def with_outcomes(
         )
         return data
     return encode_producers(
-        replace(each, committed=start not in aborted)
-        if (start := each.entry.current_txn_first_offset) in decided
-        else each
-        for each in producers
+        replace(producer, committed=start not in aborted)
+        if (start := producer.entry.current_txn_first_offset) in decided
+        else producer
+        for producer in producers
     )

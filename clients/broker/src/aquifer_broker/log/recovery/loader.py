@@ -208,7 +208,7 @@ def _with_local_epochs(
         return epochs
     older = segments
     if earliest is not None:
-        older = [each for each in segments if each.base_offset < earliest.start_offset]
+        older = [segment for segment in segments if segment.base_offset < earliest.start_offset]
     scanned = scan_leader_epochs(older)
     if known:
         add_older_entries(epochs, scanned.entries)

@@ -84,7 +84,11 @@ def _fsync_tail(directory: Path, descriptor: int) -> None:
 
 
 async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
-    snapshots = [each for each in snapshot_offsets(state.directory) if each <= offset]
+    snapshots = [
+        snapshot_offset
+        for snapshot_offset in snapshot_offsets(state.directory)
+        if snapshot_offset <= offset
+    ]
     segments = state.segments.from_offset(snapshots[-1] if snapshots else 0)
     with ExitStack() as pins:
         for segment in segments:

@@ -74,7 +74,7 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
     count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
     end = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
-    size_bytes = sum(each.size_bytes for each in segments[:count])
+    size_bytes = sum(segment.size_bytes for segment in segments[:count])
     return RetentionPreview(config.retention_ms, config.retention_bytes, count, size_bytes, end - 1)
 
 

@@ -43,7 +43,7 @@ class LogSegments:
     @property
     def logical_bytes(self) -> int:
         """As `size_bytes`, counting each placeholder as the batch that it refers to."""
-        return self.size_bytes + sum(each.extra_bytes for each in self.diskless.values())
+        return self.size_bytes + sum(segment.extra_bytes for segment in self.diskless.values())
 
     def logical_bytes_of(self, segment: LogSegment) -> int:
         """The logical size of one segment."""

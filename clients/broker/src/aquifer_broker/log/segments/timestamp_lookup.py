@@ -37,13 +37,15 @@ async def find_by_timestamp(
 async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> TimestampAndOffset | None:
     """The record with the largest timestamp; of several the first. None when no record has a timestamp."""
     if summaries := state.segments.diskless:
-        inline_ms = [each.max_timestamp_ms for each in state.segments if each not in summaries]
+        inline_ms = [
+            segment.max_timestamp_ms for segment in state.segments if segment not in summaries
+        ]
         search = partial(find_by_timestamp, state, diskless)
         return await find_newest(state, summaries.values(), search, max(inline_ms, default=-1))
     segments = [segment for segment in state.segments if segment.max_timestamp_ms >= 0]
     if not segments:
         return None
-    segment = max(segments, key=lambda each: each.max_timestamp_ms)
+    segment = max(segments, key=lambda candidate: candidate.max_timestamp_ms)
     position = segment.offset_index.lookup(segment.offset_of_max_timestamp).position
     timestamp_ms, last_offset = segment.max_timestamp_ms, segment.offset_of_max_timestamp
     found = await _in_thread(

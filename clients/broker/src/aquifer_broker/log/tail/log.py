@@ -105,12 +105,14 @@ class Tail(Log):
 
     @property
     def logical_bytes(self) -> int:
-        return sum(each.logical_bytes for each in self._segments)
+        return sum(segment.logical_bytes for segment in self._segments)
 
     @property
     def local_only_bytes(self) -> int:
         highest = self._state.highest_offset_in_remote_storage
-        return sum(each.logical_bytes for each in self._segments if each.base_offset > highest)
+        return sum(
+            segment.logical_bytes for segment in self._segments if segment.base_offset > highest
+        )
 
     @property
     def segment_count(self) -> int:
@@ -152,8 +154,8 @@ class Tail(Log):
 
     def size_between(self, start_offset: int, end_offset: int) -> int:
         return sum(
-            each.size_of(range(each.number_of(start_offset), each.number_of(end_offset)))
-            for each in self.diskless.from_offset(start_offset)
+            segment.size_of(range(segment.number_of(start_offset), segment.number_of(end_offset)))
+            for segment in self.diskless.from_offset(start_offset)
         )
 
     def rolled_between(self, start_offset: int, end_offset: int) -> bool:
@@ -181,9 +183,9 @@ class Tail(Log):
         )
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
-        for each in self.diskless.from_offset(self._state.local_log_start_offset):
-            if each.max_timestamp_ms >= timestamp_ms:
-                segment = await self._unfolded(each.end_offset - 1)
+        for candidate in self.diskless.from_offset(self._state.local_log_start_offset):
+            if candidate.max_timestamp_ms >= timestamp_ms:
+                segment = await self._unfolded(candidate.end_offset - 1)
                 if found := await search_batches(self._state, self.diskless, segment, timestamp_ms):
                     return found
         return None
@@ -203,12 +205,12 @@ class Tail(Log):
         from_offset = max(from_offset, self._state.local_log_start_offset)
         return [
             describe_from(
-                each,
+                segment,
                 from_offset,
-                each.aborted,
-                each.max_timestamp_ms if each.max_timestamp_ms >= 0 else each.rolled_ms,
+                segment.aborted,
+                segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.rolled_ms,
             )
-            for each in self.diskless.from_offset(from_offset)[:-1][:limit]
+            for segment in self.diskless.from_offset(from_offset)[:-1][:limit]
         ]
 
     @asynccontextmanager
@@ -327,15 +329,15 @@ class Tail(Log):
         state, now_ms = self._state, expiry_time_ms(self._clock)
         summaries = (
             SegmentSummary(
-                each.base_offset,
-                None if each is self._segments[-1] else each.end_offset,
-                each.logical_bytes,
+                segment.base_offset,
+                None if segment is self._segments[-1] else segment.end_offset,
+                segment.logical_bytes,
                 # A future timestamp must not keep this segment, and all later ones.
-                min(each.max_timestamp_ms, each.rolled_ms or now_ms)
-                if each.max_timestamp_ms >= 0
-                else each.rolled_ms or now_ms,
+                min(segment.max_timestamp_ms, segment.rolled_ms or now_ms)
+                if segment.max_timestamp_ms >= 0
+                else segment.rolled_ms or now_ms,
             )
-            for each in self._segments
+            for segment in self._segments
         )
         policy = local_policy(state, self.logical_bytes)
         decision = decide_local_retention(summaries, policy, reason, now_ms)

@@ -23,13 +23,13 @@ class TailUsage:
         segments = self._segments.all
         if (since_ms := segments[0].first_timestamp_ms) is None:
             return None
-        size_bytes = sum(each.logical_bytes for each in segments)
+        size_bytes = sum(segment.logical_bytes for segment in segments)
         return LogGrowth(since_ms, segments[0].base_offset, size_bytes)
 
     def records_per_batch(self) -> float:
-        for each in reversed(self._segments.all):
-            if each.files and not each.is_folded:
-                return (each.end_offset - each.base_offset) / len(each.files)
+        for segment in reversed(self._segments.all):
+            if segment.files and not segment.is_folded:
+                return (segment.end_offset - segment.base_offset) / len(segment.files)
         return 0
 
     def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:

@@ -23,11 +23,11 @@ class OAuth:
 
     def __init__(self, listeners: Mapping[str, OAuthSettings]) -> None:
         """Raises `InvalidConfigurationError` if a file is unusable."""
-        sources = {each.keys for each in listeners.values()}
-        self.providers = {each: ProviderKeys(each) for each in sources}
+        sources = {listener.keys for listener in listeners.values()}
+        self.providers = {source: ProviderKeys(source) for source in sources}
         self._validators = {
-            name: TokenValidator(each, self.providers[each.keys])
-            for name, each in listeners.items()
+            name: TokenValidator(listener, self.providers[listener.keys])
+            for name, listener in listeners.items()
         }
 
     async def start(self, starting: AsyncExitStack) -> None:
@@ -48,5 +48,7 @@ class OAuth:
 
     async def findings(self, broker: str) -> list[Finding]:
         """One for each provider that cannot be read."""
-        found = await asyncio.gather(*(each.finding(broker) for each in self.providers.values()))
+        found = await asyncio.gather(
+            *(provider.finding(broker) for provider in self.providers.values())
+        )
         return list(filter(None, found))

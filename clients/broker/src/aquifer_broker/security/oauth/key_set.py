@@ -15,7 +15,9 @@ _ALGORITHMS_BY_KIND: Final = {
     "OKP Ed25519": ("EdDSA",),
     "OKP Ed448": ("EdDSA",),
 }
-ALGORITHMS: Final = tuple({name: 0 for each in _ALGORITHMS_BY_KIND.values() for name in each})
+ALGORITHMS: Final = tuple(
+    {name: 0 for algorithms in _ALGORITHMS_BY_KIND.values() for name in algorithms}
+)
 """No HMAC: whoever can read the key set could sign with it."""
 
 _PUBLIC_MEMBERS: Final = ("kty", "crv", "n", "e", "x", "y")

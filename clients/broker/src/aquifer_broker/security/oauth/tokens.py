@@ -103,7 +103,7 @@ def _user(claims: Mapping[str, Any], claim: str) -> str:
 
 def _expiry_s(claims: Mapping[str, Any]) -> float:
     times = [claims["exp"], claims["iat"], 0 if claims.get("nbf") is None else claims["nbf"]]
-    are_numbers = all(type(each) in (int, float) and 0 <= each < _MAX_TIME_S for each in times)
+    are_numbers = all(type(time) in (int, float) and 0 <= time < _MAX_TIME_S for time in times)
     if not are_numbers or times[0] < max(times):
         raise TokenRefusedError("the token's claims exp, iat and nbf are not consistent times")
     return float(times[0])
@@ -112,6 +112,6 @@ def _expiry_s(claims: Mapping[str, Any]) -> float:
 def _check_scopes(claims: Mapping[str, Any], claim: str) -> None:
     given = claims.get(claim)
     scopes = [given] if isinstance(given, str) else given if isinstance(given, list) else []
-    distinct = {each.strip() for each in scopes if isinstance(each, str)} - {""}
+    distinct = {scope.strip() for scope in scopes if isinstance(scope, str)} - {""}
     if len(distinct) < len(scopes):
         raise TokenRefusedError(f"the token's claim {claim} has a blank or repeated scope")
