@@ -52,5 +52,5 @@ async def alter_quotas(
         ],
     }
     response = await cluster.ask_any("alter_client_quotas", entries=[entry], validate_only=dry_run)
-    for each in response.entries:
-        check(each, "change quotas", "alter-configs")
+    for result in response.entries:
+        check(result, "change quotas", "alter-configs")

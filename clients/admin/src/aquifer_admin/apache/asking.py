@@ -58,9 +58,9 @@ async def connect_to_apache(
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
     """All topics, or the one with a name. Without `logs` there are no offsets and sizes; with them, all topics get only the configs of tiering."""
     response = await cluster.describe(None if topic is None else [topic])
-    for each in response.topics:
-        if each.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
-            raise refusal(f"topic {each.name!r}", each.error_code)
+    for described in response.topics:
+        if described.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
+            raise refusal(f"topic {described.name!r}", described.error_code)
     topics = [_topic(topic) for topic in response.topics if topic.topic_id and topic.partitions]
     brokers = [
         pb.Broker(

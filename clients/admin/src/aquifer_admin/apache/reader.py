@@ -200,16 +200,18 @@ def _add_stored(
 ) -> None:
     """Adds topics that have segments, and that no cluster says it tiers."""
     topics = {key: {topic.topic_id: topic for topic in one.topics} for key, one in clusters.items()}
-    for each in stored:
-        owner = each.cluster_id or next((key for key in topics if each.topic_id in topics[key]), "")
+    for known in stored:
+        owner = known.cluster_id or next(
+            (key for key in topics if known.topic_id in topics[key]), ""
+        )
         cluster = clusters.setdefault(owner, ApacheCluster(cluster_id=owner))
         own = topics.setdefault(owner, {})
-        topic = own.get(each.topic_id) or _stored_topic(each, numbers.get(each.topic_id, ()))
+        topic = own.get(known.topic_id) or _stored_topic(known, numbers.get(known.topic_id, ()))
         running = [one.report for one in cluster.reports if is_reporting(one)]
         is_left = (cluster.is_asked or bool(running)) and not any(
             one.pending_deletions for one in running
         )
-        own[each.topic_id] = replace(topic, is_left=is_left, is_restored=each.is_restored)
+        own[known.topic_id] = replace(topic, is_left=is_left, is_restored=known.is_restored)
     for key, own in topics.items():
         ordered = sorted(own.values(), key=lambda topic: (topic.name, topic.topic_id))
         clusters[key] = replace(clusters[key], topics=ordered)

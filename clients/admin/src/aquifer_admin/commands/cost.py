@@ -178,8 +178,8 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
 def _advice(costs: Costs) -> list[str]:
     """For the most expensive topics that pay for both disks and bucket, or would be cheaper tiered."""
     texts = []
-    for each in costs.topics:
-        topic, priced = each.extents, each.estimate
+    for costed in costs.topics:
+        topic, priced = costed.extents, costed.estimate
         saves = priced and priced.tiered and priced.tiered.total_cost < priced.current.total_cost
         if saves or topic.kind is Kind.TIERED:
             texts.append(topic.advice)

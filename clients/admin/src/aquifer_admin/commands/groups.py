@@ -100,7 +100,7 @@ async def list_groups(
         for group in groups
         if topic is None or lags[group.group_id]
     ]
-    errors = _messages([*failures, *(each.error for lag in lags.values() for each in lag)])
+    errors = _messages([*failures, *(of_topic.error for lag in lags.values() for of_topic in lag)])
     return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
 
 

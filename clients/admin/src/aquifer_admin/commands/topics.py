@@ -365,7 +365,7 @@ async def _read_sizes(
     session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str | None, apache: Apache
 ) -> Extents:
     """Only diskless topics need the brokers, which an operator's machine may be unable to reach."""
-    chosen = (each for each in snapshot.topics if topic in (None, each.name))
+    chosen = (listed for listed in snapshot.topics if topic in (None, listed.name))
     ask_brokers = any(may_have_placeholders(topic.configs) for topic in chosen)
     return await read_extents(
         session, topic, snapshot=snapshot, ask_brokers=ask_brokers, apache=apache

@@ -133,7 +133,7 @@ async def restore(
         return await _restore_segments(
             session, whole, next(source, topic), deleted.restored_from, new_name=topic, reasons=[]
         )
-    for newer in (each for each in snapshot.topics if replace and each.name == topic):
+    for newer in (live for live in snapshot.topics if replace and live.name == topic):
         confirm_loss((await loss_by_deletion(session, snapshot, newer)).text, yes=yes)
     return await _restore_topic(session, deleted, replace=replace)
 

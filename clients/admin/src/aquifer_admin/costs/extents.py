@@ -217,7 +217,7 @@ async def read_extents(
     """
     if snapshot is None:
         snapshot = await session.metadata.snapshot()
-    topics = [each for each in snapshot.topics if topic in (None, each.name)]
+    topics = [listed for listed in snapshot.topics if topic in (None, listed.name)]
     holders = {
         broker_id for known in topics for part in known.partitions for broker_id in part.replicas
     }
@@ -276,8 +276,8 @@ def combine(
     described = [
         topic for topic in apache.topics if any(part.replicas for part in topic.known.partitions)
     ]
-    found += [_described_topic(each, by_topic.get(each.topic_id, {})) for each in described]
-    ours |= {each.topic_id for each in described}
+    found += [_described_topic(info, by_topic.get(info.topic_id, {})) for info in described]
+    ours |= {info.topic_id for info in described}
     found += [
         _kafka_topic(usages)
         for topic_id, usages in by_topic.items()

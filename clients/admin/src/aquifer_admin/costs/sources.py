@@ -83,7 +83,7 @@ async def _add_up_listings(
     remote = await read_remote_partitions(metadata, topic)
     partitions = [row.partition for row in remote if row.partition.topic_id not in ours]
     if not uses_metadata_topic(snapshot):
-        topics = (each for each in snapshot.topics if topic in ("", each.name))
+        topics = (listed for listed in snapshot.topics if topic in ("", listed.name))
         partitions += [where for topic in topics for where in partitions_of(topic)]
     return list(map(_total, partitions, await read_segments_of_all(metadata, partitions)))
 

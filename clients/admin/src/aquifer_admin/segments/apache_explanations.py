@@ -98,7 +98,7 @@ async def _explain(
         topic=topic, log=log, offsets=offsets, segments=segments, now_ms=SystemClock().now_ms()
     )
     if segment is not None:
-        chosen = [each for each in segments if each.segment_id.id == segment]
+        chosen = [listed for listed in segments if listed.segment_id.id == segment]
         if not chosen:
             raise RemoteResourceNotFoundError(
                 f"metadata has no segment {segment} of {topic.name}-{log.where.partition}",
@@ -203,9 +203,9 @@ def _not_deleted(facts: _Evidence, segment: _Segment) -> Explanation:
     settings = facts.topic.settings
     limit = settings.total if settings else Limit()
     total_bytes = facts.offsets.local_only_bytes + sum(
-        each.segment_size_bytes
-        for each in facts.segments
-        if each.state == FINISHED and each.start_offset >= segment.start_offset
+        remote.segment_size_bytes
+        for remote in facts.segments
+        if remote.state == FINISHED and remote.start_offset >= segment.start_offset
     )
     is_due = offsets.stop <= facts.offsets.log_start_offset or _is_due(
         facts, segment, limit, total_bytes

@@ -57,7 +57,7 @@ async def read_explanations(
         manager = await manager_for(session, where)
         answer = await manager.explain(topic_id_partition=where, offset=offset, segment_id=segment)
         advance(1)
-        return [explanation(where.partition, each) for each in answer.explanations]
+        return [explanation(where.partition, answered) for answered in answer.explanations]
 
     answers = await in_parallel(map(explain, partitions))
     return [one for answer in answers for one in answer]

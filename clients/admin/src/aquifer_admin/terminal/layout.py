@@ -148,7 +148,9 @@ class FittedTable:
 
 def _wrapped(console: Console, cell: Cell, width: int) -> Cell:
     if any(COMMAND_START in line for line in cell.lines):
-        return Cell([line for each in cell.lines for line in wrapped(each, width)], cell.is_bad)
+        return Cell(
+            [line for cell_line in cell.lines for line in wrapped(cell_line, width)], cell.is_bad
+        )
     lines = Text("\n".join(cell.lines)).wrap(console, width, overflow="fold")
     return Cell([line.plain.rstrip() for line in lines], cell.is_bad)
 

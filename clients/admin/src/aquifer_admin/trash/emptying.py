@@ -50,7 +50,7 @@ async def erase(
 async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:
     """Managers erase only what metadata lists, and an interrupted restore may not have recorded its segments."""
     stored = await stored_segments(session, f"{topic.topic}-{topic.topic_id}/", WHOLE_TRASH_S)
-    if any(each.topic_id == topic.topic_id for each in (await session.metadata.snapshot()).topics):
+    if any(live.topic_id == topic.topic_id for live in (await session.metadata.snapshot()).topics):
         return  # The restore has finished since the trash was listed.
     delete = session.storage.delete_log_segment_data
     await in_parallel(delete(metadata=segment.metadata) for segment in stored)

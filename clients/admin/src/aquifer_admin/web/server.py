@@ -126,8 +126,8 @@ async def _listen(runner: web.AppRunner, address: Address) -> Address:
         raise InvalidConfigurationError(
             f"cannot listen on {address}: {cause or error}; choose another address with --listen"
         ) from error
-    for each in sockets:
-        await web.SockSite(runner, each).start()
+    for listening in sockets:
+        await web.SockSite(runner, listening).start()
     return replace(address, port=runner.addresses[0][1])
 
 

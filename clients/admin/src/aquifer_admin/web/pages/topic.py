@@ -45,14 +45,14 @@ async def _topic(request: web.Request) -> web.Response:
         return render(request, "waiting.html", title=name, source=source)
     topic = _choose(named, wanted_id)
     costs = usage.value.costs if usage.value else None
-    cost = costs and next((each for each in costs.topics if each.extents is topic), None)
+    cost = costs and next((costed for costed in costs.topics if costed.extents is topic), None)
     return render(
         request,
         "topic.html",
         source=source,
         notices=costs.notices if costs else (),
         topic=topic,
-        namesakes=[each for each in named if each is not topic],
+        namesakes=[namesake for namesake in named if namesake is not topic],
         cost=cost,
         currency=costs and costs.prices.currency,
         **await _partitions(request, queries, topic),
