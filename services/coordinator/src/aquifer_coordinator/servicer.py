@@ -76,5 +76,5 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
 
 
 def _count(results: Iterable[Result]) -> None:
-    for code, count in Counter([each.error_code for each in results]).items():
+    for code, count in Counter([result.error_code for result in results]).items():
         _BATCHES.add(count, {semconv.COORDINATOR_DECISION.key: _DECISIONS.get(code, "refused")})

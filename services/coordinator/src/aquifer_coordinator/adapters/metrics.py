@@ -16,7 +16,9 @@ class Gauges:
 
     def __init__(self, ownership: Ownership, meter: metrics.Meter = _METER) -> None:
         self._ownership = ownership
-        self._gauges = {each: meter.create_gauge(**each.arguments) for each, _, _ in self._read()}
+        self._gauges = {
+            metric: meter.create_gauge(**metric.arguments) for metric, _, _ in self._read()
+        }
 
     async def record(self) -> None:
         """Updates the gauges."""
@@ -28,9 +30,11 @@ class Gauges:
         role = semconv.COORDINATOR_ROLE.key
         yield semconv.COORDINATOR_SHARDS, len(served), {role: "owner"}
         yield semconv.COORDINATOR_SHARDS, len(followed), {role: "standby"}
-        yield semconv.COORDINATOR_LOGS, sum(len(each.sequencer.logs) for each in served), {}
-        yield semconv.COORDINATOR_BACKLOG, sum(each.journal.unsaved_bytes for each in served), {}
-        age_s = max((each.journal.unmirrored_s for each in served), default=0)
+        yield semconv.COORDINATOR_LOGS, sum(len(shard.sequencer.logs) for shard in served), {}
+        yield semconv.COORDINATOR_BACKLOG, sum(shard.journal.unsaved_bytes for shard in served), {}
+        age_s = max((shard.journal.unmirrored_s for shard in served), default=0)
         yield semconv.COORDINATOR_MIRROR_AGE, age_s, {}
-        results = [each.sequencer.results for each in served] + [each.results for each in followed]
-        yield semconv.COORDINATOR_RESULTS, sum(each.size_bytes for each in results), {}
+        results = [shard.sequencer.results for shard in served] + [
+            tail.results for tail in followed
+        ]
+        yield semconv.COORDINATOR_RESULTS, sum(cache.size_bytes for cache in results), {}

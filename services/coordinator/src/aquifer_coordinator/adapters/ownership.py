@@ -67,7 +67,7 @@ class Ownership:
     @property
     def served(self) -> Collection[Shard]:
         """The shards that this process serves."""
-        return [each.shard for each in self._terms.values() if each.shard and not each.is_over]
+        return [term.shard for term in self._terms.values() if term.shard and not term.is_over]
 
     @property
     def followed(self) -> Collection[JournalTail]:
@@ -137,8 +137,8 @@ class Ownership:
 
     async def _renew(self) -> None:
         await self._give_up_ended()
-        written = {number: each.written_sequence for number, each in self._terms.items()}
-        problem = max((each.problem for each in self._terms.values()), default="")
+        written = {number: term.written_sequence for number, term in self._terms.items()}
+        problem = max((term.problem for term in self._terms.values()), default="")
         asked_s = self._now_s()
         shards = await self._store.claim(
             self._id,
@@ -147,8 +147,10 @@ class Ownership:
             self._impediment()[:_PROBLEM_CHARACTERS],
         )
         self._claimed_s = asked_s
-        infos = {each.shard: each for each in shards.shards}
-        self._followed = {each: self._followed[each] for each in infos.keys() & self._followed}
+        infos = {info.shard: info for info in shards.shards}
+        self._followed = {
+            number: self._followed[number] for number in infos.keys() & self._followed
+        }
         for number, term in self._terms.items():
             info = infos.pop(number, None)
             if info is None or info.term != term.lease.term:
@@ -167,7 +169,7 @@ class Ownership:
     def _impediment(self) -> str:
         """Why another coordinator should have the leases; usually empty."""
         if self._terms:
-            failure = max(each.failure for each in self._terms.values())
+            failure = max(term.failure for term in self._terms.values())
             self._last_failure = failure, self._now_s() + _STAND_BACK_S
         failure, until_s = self._last_failure
         return self._storage_problem() or (failure if self._now_s() < until_s else "")

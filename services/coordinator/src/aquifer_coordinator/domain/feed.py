@@ -151,7 +151,7 @@ class Feed:
 
     async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[Update]:
         chunks = await self._store.chunks({log.key: offset for log, offset in offsets.items()})
-        found = {key: list(each) for key, each in groupby(chunks, lambda chunk: chunk.key)}
+        found = {key: list(group) for key, group in groupby(chunks, lambda chunk: chunk.key)}
         updates, lacking = [], []
         for log, offset in offsets.items():
             entries, reached = _entries_from(found.get(log.key, ()), offset)
@@ -167,9 +167,9 @@ class Feed:
         if lacking:
             self._pause(lacking)
             # The log of a deleted topic is gone with its chunks.
-            for each in await self._store.logs(self._shard, set(lacking) - self.incomplete):
-                logger.error("journal_entries_missing", log=log_name(each.key))
-                self.incomplete.add(each.key)
+            for stored in await self._store.logs(self._shard, set(lacking) - self.incomplete):
+                logger.error("journal_entries_missing", log=log_name(stored.key))
+                self.incomplete.add(stored.key)
         return updates
 
     def _pause(self, keys: Iterable[LogKey]) -> None:

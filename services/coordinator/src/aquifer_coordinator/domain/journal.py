@@ -133,7 +133,7 @@ class ShardJournal:
             while self._unmirrored and self._unmirrored[0][0].head.sequence <= wanted:
                 rounds = self._next_object()
                 name = MirrorObject(rounds[0].wal_epoch, *self._lease, rounds[-1].head.sequence)
-                await self._mirror.put(name, b"".join(each.data for each in rounds))
+                await self._mirror.put(name, b"".join(mirrored.data for mirrored in rounds))
                 for _ in rounds:
                     self._unmirrored.popleft()
 
@@ -172,9 +172,9 @@ class ShardJournal:
     def _next_object(self) -> list[Round]:
         rounds: list[Round] = []
         size_bytes = 0
-        for each, _ in self._unmirrored:
-            size_bytes += len(each.data)
-            if rounds and (size_bytes > _OBJECT_BYTES or each.wal_epoch != rounds[0].wal_epoch):
+        for pending, _ in self._unmirrored:
+            size_bytes += len(pending.data)
+            if rounds and (size_bytes > _OBJECT_BYTES or pending.wal_epoch != rounds[0].wal_epoch):
                 break
-            rounds.append(each)
+            rounds.append(pending)
         return rounds

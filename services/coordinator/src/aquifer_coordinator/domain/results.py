@@ -84,6 +84,6 @@ class RememberedResults:
         """Drops the files at or below a floor."""
         if floor > self.floor:
             self.floor = floor
-            for file in [each for each in self._files if wal_epoch_of(each) <= floor]:
+            for file in [file for file in self._files if wal_epoch_of(file) <= floor]:
                 count = len(self._files.pop(file)) // _FIELDS
                 self.size_bytes -= _FILE_BYTES + count * _RESULT_BYTES

@@ -89,9 +89,9 @@ class Sequencer:
 
     def load(self, stored: Iterable[StoredLog]) -> None:
         """Adds logs from the checkpoint, unless they are loaded."""
-        for each in stored:
-            if each.key not in self.logs:
-                self.logs[each.key] = CoordinatedLog(each, next(self._versions))
+        for stored_log in stored:
+            if stored_log.key not in self.logs:
+                self.logs[stored_log.key] = CoordinatedLog(stored_log, next(self._versions))
 
     def unload(self, is_idle: Callable[[LogKey], bool]) -> None:
         """Drops the idle logs that the stored checkpoint describes in full."""
@@ -110,8 +110,10 @@ class Sequencer:
         now_ms = self._clock.now_ms()
         self._busy_epoch = self.wal_epoch
         results = [
-            _UNREADABLE if each.key in unreadable else self._commit(each, batch, verdict, now_ms)
-            for each, batch in zip(commits, batches, strict=True)
+            _UNREADABLE
+            if commit.key in unreadable
+            else self._commit(commit, batch, verdict, now_ms)
+            for commit, batch in zip(commits, batches, strict=True)
         ]
         self.results.forget_indexes()
         return results

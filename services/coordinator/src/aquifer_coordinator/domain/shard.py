@@ -144,9 +144,9 @@ class Shard:
         Raises:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
         """
-        sequencer, keys = self.sequencer, [each.key for each in commits]
+        sequencer, keys = self.sequencer, [commit.key for commit in commits]
         with self._admit(len(commits)):
-            batches = [parse_placeholder(each.placeholder) for each in commits]
+            batches = [parse_placeholder(commit.placeholder) for commit in commits]
             await self._learn_epoch(commits)
             await self._load(keys)
             begun = {
@@ -187,7 +187,7 @@ class Shard:
         max_wait_s: float,
     ) -> list[Update]:
         """Records the homes' bounds, and returns what the session's copies lack."""
-        await self._load([each.key for each in positions])
+        await self._load([position.key for position in positions])
         self._check_open()
         self.feed.move(session, positions, forgotten, opens)
         for key, _, _, bounds in positions:
@@ -209,7 +209,7 @@ class Shard:
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:
         """A broker may hear of a new WAL epoch first."""
-        newest = max([encoded_coordinates(each.placeholder) for each in commits], default=None)
+        newest = max([encoded_coordinates(commit.placeholder) for commit in commits], default=None)
         if newest is not None and wal_epoch_of(newest) > self.sequencer.wal_epoch:
             shards = await self._ports.store.describe()
             self.advance(shards.wal_epoch, shards.wal_floor)
@@ -267,7 +267,7 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
         CorruptDataError: The rounds do not lead to the head.
     """
     names = await ports.mirror.objects()
-    mirrored = max((each.last_sequence for each in names if each.shard == info.shard), default=0)
+    mirrored = max((name.last_sequence for name in names if name.shard == info.shard), default=0)
     if mirrored > info.head.sequence:
         await ports.store.require_round(info.shard, mirrored)
         # The database has that round.

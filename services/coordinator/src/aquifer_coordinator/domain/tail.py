@@ -93,7 +93,7 @@ class JournalTail:
         return (
             self.head == info.head
             and len(self.rounds) == info.head.sequence - info.checkpoint_sequence
-            and all(later.previous == each.head for each, later in pairwise(self.rounds))
+            and all(later.previous == earlier.head for earlier, later in pairwise(self.rounds))
         )
 
 

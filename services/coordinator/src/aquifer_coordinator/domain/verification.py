@@ -28,11 +28,14 @@ class Verification:
         producers = list({producer for _, producer in self._unmarked if producer in ids})
         for start in range(0, len(producers), _READS_AT_ONCE):
             some = producers[start : start + _READS_AT_ONCE]
-            reads = (get(ids[each]) for each in some)
+            reads = (get(ids[producer]) for producer in some)
             states = await asyncio.gather(*reads, return_exceptions=True)
             for producer, state in zip(some, states, strict=True):
                 if isinstance(state, Transaction):
-                    keys = {log_key(each.topic_id, each.partition) for each in state.partitions}
+                    keys = {
+                        log_key(partition.topic_id, partition.partition)
+                        for partition in state.partitions
+                    }
                     self._states[producer] = state, keys
                 # A client chooses its id. One that cannot exist must not fail the batches of others.
                 elif state is not None and not isinstance(state, InvalidRequestError):
@@ -73,5 +76,5 @@ class Verifications:
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
         """Call in the step that orders a marker."""
-        for each in self._running:
-            each.note_marker(key, producer_id)
+        for verification in self._running:
+            verification.note_marker(key, producer_id)

@@ -66,14 +66,14 @@ def agree(
         return current and ClusterDefault(key=key, value=current.value)
     distinct = sorted(set(values.values()))
     safest = next(
-        (each for each in distinct if all(_keeps_all(key, each, other) for other in distinct)),
+        (value for value in distinct if all(_keeps_all(key, value, other) for other in distinct)),
         distinct[0],
     )
     agreed = safest if current is None else current.value
     if len(distinct) > 1:
         return ClusterDefault(key=key, value=agreed, dispute=_described(values))
     # A file that merely omits the setting may come from a template.
-    is_stated = all(key in each for each in brokers.stated.values())
+    is_stated = all(key in stated for stated in brokers.stated.values())
     is_deliberate = (
         key in occasion.edited or key in brokers.shared or (is_stated and occasion.has_waited)
     )

@@ -17,7 +17,7 @@ from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_metadata.domain.topic_config import LIST_OPERATIONS
 
-_BUILT_IN = {key: each.default for key, each in TOPIC_DEFINITIONS.items()}
+_BUILT_IN = {key: definition.default for key, definition in TOPIC_DEFINITIONS.items()}
 _POLICY = "cleanup.policy"
 
 
@@ -85,11 +85,13 @@ class BrokerDefaults:
         Raises:
             InvalidConfigurationError: The brokers have different defaults.
         """
-        first = next((each for each in changes if each.key == _POLICY), None)
+        first = next((change for change in changes if change.key == _POLICY), None)
         if _POLICY in before or first is None or first.operation not in LIST_OPERATIONS:
             return list(changes)
         policies = {
-            ",".join(sorted(each[_POLICY])) for each in self._defaults.values() if _POLICY in each
+            ",".join(sorted(default[_POLICY]))
+            for default in self._defaults.values()
+            if _POLICY in default
         }
         if len(policies) > 1:
             raise InvalidConfigurationError(
@@ -97,7 +99,7 @@ class BrokerDefaults:
                 f" ({' and '.join(sorted(policies))}); set the whole list instead",
                 metadata={"key": _POLICY},
             )
-        start = [replace(first, operation=ConfigOperation.SET, value=each) for each in policies]
+        start = [replace(first, operation=ConfigOperation.SET, value=policy) for policy in policies]
         return [*start, *changes]
 
 

@@ -28,7 +28,7 @@ _Topic = TypeVar("_Topic", bound=Hashable)
 
 def candidates(brokers: Iterable[BrokerInfo]) -> list[int]:
     """The brokers that can be homes."""
-    return sorted(each.broker_id for each in serving(brokers, coordinated=True))
+    return sorted(broker.broker_id for broker in serving(brokers, coordinated=True))
 
 
 def created(
@@ -44,16 +44,18 @@ def created(
         InvalidConfigurationError: A live broker cannot serve coordinated topics, or none is alive.
     """
     able = candidates(brokers)
-    live = (each for each in brokers if each.alive)
-    if lacking := [each.broker_id for each in live if COORDINATED_FEATURE not in each.features]:
+    live = (broker for broker in brokers if broker.alive)
+    if lacking := [
+        broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features
+    ]:
         remedy = f"brokers {lacking} do not support it; upgrade them and set remote.log.storage.enable=true"
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
     if not able:
         raise refusal(DISKLESS_MODE, "coordinator", "no broker is running; start one")
-    in_topic, total = Counter(each.leader for each in present), Counter(load)
+    in_topic, total = Counter(partition.leader for partition in present), Counter(load)
     made = []
     for number in numbers:
-        home = min(able, key=lambda each: (in_topic[each], total[each]))
+        home = min(able, key=lambda broker_id: (in_topic[broker_id], total[broker_id]))
         in_topic[home] += 1
         total[home] += 1
         made.append(PartitionInfo(partition=number, replicas=(home,), isr=(home,), leader=home))
@@ -74,14 +76,21 @@ def rehomed(
     impaired = (set(able) - {registered}) & {
         broker_id
         for partitions in topics.values()
-        for each in partitions
-        for broker_id in each.offline_replicas
+        for partition in partitions
+        for broker_id in partition.offline_replicas
     }
-    homes = {key: [each.leader for each in partitions] for key, partitions in topics.items()}
-    _balance(homes.values(), [each for each in able if each not in impaired] or [NO_LEADER])
+    homes = {
+        key: [partition.leader for partition in partitions] for key, partitions in topics.items()
+    }
+    _balance(
+        homes.values(),
+        [broker_id for broker_id in able if broker_id not in impaired] or [NO_LEADER],
+    )
 
     def moved(partition: PartitionInfo, home: int) -> PartitionInfo:
-        offline = tuple(each for each in partition.offline_replicas if each in impaired)
+        offline = tuple(
+            broker_id for broker_id in partition.offline_replicas if broker_id in impaired
+        )
         return _at(partition, home, offline, is_new_process=home == registered)
 
     return {key: list(map(moved, partitions, homes[key])) for key, partitions in topics.items()}
@@ -167,7 +176,7 @@ class _Shares:
         def weight(broker_id: int) -> tuple[int, int]:
             return self.counts[broker_id], self._total[broker_id]
 
-        for source in [each for each in self._homes if each not in brokers]:
+        for source in [home for home in self._homes if home not in brokers]:
             self.move(source, min(brokers, key=weight))
         while max(self.counts.values(), default=0) > 1:
             source, target = max(brokers, key=weight), min(brokers, key=weight)
@@ -181,13 +190,13 @@ def _balance(topics: Iterable[list[int]], able: Sequence[int]) -> None:
     brokers = dict.fromkeys(able)
     total: Counter[int] = Counter()
     shares = [_Shares(homes, total) for homes in topics]
-    for each in shares:
-        each.even_out(brokers)
+    for share in shares:
+        share.even_out(brokers)
     turns = cycle(shares)
     while True:
         source, target = max(brokers, key=total.__getitem__), min(brokers, key=total.__getitem__)
         if total[source] - total[target] <= 1:
             return
         # A move from a topic's larger share to a smaller one keeps the topic even.
-        topic = next(each for each in turns if each.counts[source] > each.counts[target])
+        topic = next(turn for turn in turns if turn.counts[source] > turn.counts[target])
         topic.move(source, target)

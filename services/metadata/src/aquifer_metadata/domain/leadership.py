@@ -217,7 +217,9 @@ def _withdrawn(
     return replace(
         _with_members(partition, isr),
         leader=NO_LEADER if partition.leader in broker_ids else partition.leader,
-        log_ends={each: end for each, end in partition.log_ends.items() if each not in broker_ids},
+        log_ends={
+            replica: end for replica, end in partition.log_ends.items() if replica not in broker_ids
+        },
         leader_recovering=partition.leader_recovering or (is_only_replica and not intact),
     )
 
@@ -252,19 +254,25 @@ def _possibly_complete(partition: PartitionInfo) -> tuple[int, ...]:
     """The replicas that may have the best log: any, unless a last known ISR member has records."""
     ends = partition.log_ends
     has_records = any(
-        ends[each].leader_epoch >= 0 for each in _among(partition.last_known_isr, ends)
+        ends[replica].leader_epoch >= 0 for replica in _among(partition.last_known_isr, ends)
     )
     return partition.last_known_isr if has_records else partition.replicas
 
 
 def _led_by_best_log(partition: PartitionInfo, available: tuple[int, ...]) -> PartitionInfo:
-    ends = {each: partition.log_ends[each] for each in _among(available, partition.log_ends)}
+    ends = {
+        replica: partition.log_ends[replica] for replica in _among(available, partition.log_ends)
+    }
     # A log emptied by retention has no last epoch, but everything below its end was committed.
     committed = max((end.offset for end in ends.values() if end.leader_epoch < 0), default=0)
-    epochs = {each: max(end.leader_epoch, end.synced_epoch) for each, end in ends.items()}
+    epochs = {replica: max(end.leader_epoch, end.synced_epoch) for replica, end in ends.items()}
     leader = max(
         ends,
-        key=lambda each: (ends[each].offset >= committed, epochs[each], ends[each].offset),
+        key=lambda replica: (
+            ends[replica].offset >= committed,
+            epochs[replica],
+            ends[replica].offset,
+        ),
         default=available[0],
     )
     # After a database rebuild the logs know higher epochs than the metadata.
@@ -302,7 +310,9 @@ def _reduced_to(
         original_replicas=(),
         leader=partition.leader if partition.leader in replicas else NO_LEADER,
         offline_replicas=_among(replicas, partition.offline_replicas),
-        log_ends={each: end for each, end in partition.log_ends.items() if each in replicas},
+        log_ends={
+            replica: end for replica, end in partition.log_ends.items() if replica in replicas
+        },
     )
     return _with_leader(_with_members(after, after.isr), live, unclean=False)
 
@@ -334,8 +344,8 @@ def _available(partition: PartitionInfo, live: Collection[int]) -> tuple[int, ..
 
 
 def _among(broker_ids: Iterable[int], allowed: Collection[int]) -> tuple[int, ...]:
-    return tuple(each for each in broker_ids if each in allowed)
+    return tuple(broker_id for broker_id in broker_ids if broker_id in allowed)
 
 
 def _without(broker_ids: Iterable[int], excluded: Collection[int]) -> tuple[int, ...]:
-    return tuple(each for each in broker_ids if each not in excluded)
+    return tuple(broker_id for broker_id in broker_ids if broker_id not in excluded)

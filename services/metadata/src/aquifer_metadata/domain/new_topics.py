@@ -29,12 +29,12 @@ def default_counts(
     def count(key: str, deciding: Collection[BrokerInfo]) -> DefaultCount:
         if override := overrides.get(key):
             return DefaultCount(value=override, is_certain=True)
-        values = [defaults.count_of(each.broker_id, key) for each in deciding]
+        values = [defaults.count_of(broker.broker_id, key) for broker in deciding]
         return DefaultCount(
             value=max(filter(None, values), default=1), is_certain=bool(values) and all(values)
         )
 
-    with_disk = [each for each in brokers if not each.is_stateless]
+    with_disk = [broker for broker in brokers if not broker.is_stateless]
     return {
         NUM_PARTITIONS: count(NUM_PARTITIONS, brokers),
         DEFAULT_REPLICATION_FACTOR: count(DEFAULT_REPLICATION_FACTOR, with_disk or brokers),

@@ -50,7 +50,9 @@ def check_can_replicate(
         InvalidRequestError: A replica is such a broker (INVALID_REPLICATION_FACTOR).
     """
     stateless = [
-        each.broker_id for each in brokers if each.broker_id in replicas and each.is_stateless
+        broker.broker_id
+        for broker in brokers
+        if broker.broker_id in replicas and broker.is_stateless
     ]
     if stateless:
         raise InvalidRequestError(
@@ -60,9 +62,9 @@ def check_can_replicate(
     if len(replicas) == 1 or (most or 1) > 1:
         return
     outdated = [
-        each.broker_id
-        for each in brokers
-        if each.broker_id in replicas and REPLICATION_FEATURE not in each.features
+        broker.broker_id
+        for broker in brokers
+        if broker.broker_id in replicas and REPLICATION_FEATURE not in broker.features
     ]
     if outdated:
         raise InvalidRequestError(
@@ -95,8 +97,8 @@ def spread(
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
     """
-    able = [each for each in brokers if not each.is_stateless]
-    staying = [each for each in able if each.broker_id not in drained]
+    able = [broker for broker in brokers if not broker.is_stateless]
+    staying = [broker for broker in able if broker.broker_id not in drained]
     ring = rack_alternated(staying if 0 < replication_factor <= len(staying) else able)
     if not 0 < replication_factor <= len(ring):
         problem = (

@@ -172,11 +172,13 @@ class RollbackDetector:
         return is_own or history.contains(seen)
 
     async def _read(self, asked: Sequence[DatabasePosition | None]) -> list[History]:
-        seen = {each for each in (*asked, self.position) if each is not None}
-        writers = {each.writer for each in seen}
+        seen = {position for position in (*asked, self.position) if position is not None}
+        writers = {position.writer for position in seen}
         history = await self._store.history(writers)
         lost = [
-            each for each in seen if each.cluster == history.cluster and not history.contains(each)
+            position
+            for position in seen
+            if position.cluster == history.cluster and not history.contains(position)
         ]
         if lost and (history.newest is None or not history.outdated or max(lost) > history.newest):
             self._history = None

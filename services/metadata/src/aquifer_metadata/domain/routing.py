@@ -19,8 +19,10 @@ class Routing:
     """Completes the transitions of one transaction, given the brokers before and after it."""
 
     def __init__(self, before: Collection[BrokerInfo], after: Collection[BrokerInfo]) -> None:
-        self._serving = {each.broker_id for each in serving(after, coordinated=False)}
-        self._withdrawn = {each.broker_id for each in after if each.is_withdrawn} - self._serving
+        self._serving = {broker.broker_id for broker in serving(after, coordinated=False)}
+        self._withdrawn = {
+            broker.broker_id for broker in after if broker.is_withdrawn
+        } - self._serving
         self._zones = _zones(before, after, coordinated=False)
         self._changed_zones = [
             (old, new) for old, new in _zones(before, after, coordinated=True) if old != new
@@ -49,11 +51,13 @@ class Routing:
 def _zones(
     before: Collection[BrokerInfo], after: Collection[BrokerInfo], *, coordinated: bool
 ) -> set[_Zone]:
-    before, after = (serving(each, coordinated=coordinated) for each in (before, after))
+    before, after = (serving(brokers, coordinated=coordinated) for brokers in (before, after))
     zones: set[_Zone] = set()
-    for listener in {each.listener for broker in (*before, *after) for each in broker.endpoints}:
+    for listener in {
+        endpoint.listener for broker in (*before, *after) for endpoint in broker.endpoints
+    }:
         old, new = by_zone(before, listener), by_zone(after, listener)
-        zones.update((old.get(each, ()), new.get(each, ())) for each in old.keys() | new.keys())
+        zones.update((old.get(key, ()), new.get(key, ())) for key in old.keys() | new.keys())
     return zones
 
 

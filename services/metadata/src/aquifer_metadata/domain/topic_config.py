@@ -27,9 +27,9 @@ __all__ = [
 LIST_OPERATIONS = (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
 _LISTS = frozenset(
     name
-    for each in TOPIC_DEFINITIONS.values()
-    if each.type is ConfigType.LIST
-    for name in (each.name, *each.synonyms)
+    for definition in TOPIC_DEFINITIONS.values()
+    if definition.type is ConfigType.LIST
+    for name in (definition.name, *definition.synonyms)
 )
 
 
@@ -47,7 +47,7 @@ def apply_changes(
         InvalidConfigurationError: APPEND or SUBTRACT on a setting that is not a list, or a value is missing.
         InvalidRequestError: Too many changes edit lists.
     """
-    LIST_CHANGES.check(sum(each.operation in LIST_OPERATIONS for each in changes))
+    LIST_CHANGES.check(sum(change.operation in LIST_OPERATIONS for change in changes))
     configs = dict(current)
     for change in changes:
         if change.operation is ConfigOperation.DELETE:

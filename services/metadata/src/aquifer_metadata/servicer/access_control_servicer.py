@@ -51,7 +51,8 @@ class AccessControlServicer(AccessControlServiceServicer):
                 removed_acls=list(map(acl_from_pb, request.removed_acls)),
                 added_credentials=list(map(credential_from_pb, request.added_credentials)),
                 removed_credentials=[
-                    (each.name, each.mechanism) for each in request.removed_credentials
+                    (credential.name, credential.mechanism)
+                    for credential in request.removed_credentials
                 ],
             )
         )
@@ -79,7 +80,7 @@ class AccessControlServicer(AccessControlServiceServicer):
         for start in range(0, max(1, len(quotas)), _PART_ENTRIES):
             yield pb.SyncClientQuotasResponse(
                 version=state.version,
-                quotas=[quota_to_pb(*each) for each in quotas[start : start + _PART_ENTRIES]],
+                quotas=[quota_to_pb(*quota) for quota in quotas[start : start + _PART_ENTRIES]],
             )
 
     async def AlterClientQuotas(
@@ -87,10 +88,10 @@ class AccessControlServicer(AccessControlServiceServicer):
     ) -> pb.AlterClientQuotasResponse:
         await self._store.alter_quotas(
             {
-                quota_key_from_pb(each): each.bytes_per_second
-                if each.HasField("bytes_per_second")
+                quota_key_from_pb(change): change.bytes_per_second
+                if change.HasField("bytes_per_second")
                 else None
-                for each in request.changes
+                for change in request.changes
             }
         )
         return pb.AlterClientQuotasResponse()

@@ -26,14 +26,15 @@ class AuditServicer(AuditServiceServicer):
     ) -> AsyncIterator[pb.ListStoredOffsetsResponse]:
         async for partitions in self._store.stored_offsets(request.topic):
             page, numbers = pb.ListStoredOffsetsResponse(), 0
-            for each in partitions:
+            for partition in partitions:
                 if numbers >= _PAGE_NUMBERS:
                     yield page
                     page, numbers = pb.ListStoredOffsetsResponse(), 0
                 page.partitions.add(
-                    **each._asdict() | {"topic_id_partition": tip_to_pb(each.topic_id_partition)}
+                    **partition._asdict()
+                    | {"topic_id_partition": tip_to_pb(partition.topic_id_partition)}
                 )
-                numbers += len(each.segment_runs)
+                numbers += len(partition.segment_runs)
             yield page
 
     async def ReviseGaps(
@@ -67,14 +68,14 @@ class AuditServicer(AuditServiceServicer):
     ) -> pb.RecordKnownBoundsResponse:
         bounds = [
             StoredBounds(
-                uuid_from_pb(each.topic_id, "topic_id"),
-                each.partition,
-                each.version,
-                bounds_from_pb(each),
+                uuid_from_pb(reported.topic_id, "topic_id"),
+                reported.partition,
+                reported.version,
+                bounds_from_pb(reported),
             )
-            for each in request.bounds
+            for reported in request.bounds
         ]
-        if len({(each.topic_id, each.partition) for each in bounds}) < len(bounds):
+        if len({(reported.topic_id, reported.partition) for reported in bounds}) < len(bounds):
             raise InvalidRequestError("a request can record the bounds of a partition only once")
         return pb.RecordKnownBoundsResponse(
             with_losses=map(_to_pb, await self._store.record_bounds(bounds))
@@ -84,10 +85,10 @@ class AuditServicer(AuditServiceServicer):
         self, request: pb.DeclareLogStartsRequest, context: object
     ) -> pb.DeclareLogStartsResponse:
         starts = [
-            DeclaredStart(uuid_from_pb(each.topic_id, "topic_id"), each.partition, each.offset)
-            for each in request.starts
+            DeclaredStart(uuid_from_pb(start.topic_id, "topic_id"), start.partition, start.offset)
+            for start in request.starts
         ]
-        if any(each.offset < 0 for each in starts):
+        if any(start.offset < 0 for start in starts):
             raise InvalidRequestError("a log start offset cannot be negative")
         await self._store.declare_starts(starts)
         return pb.DeclareLogStartsResponse()
@@ -96,12 +97,15 @@ class AuditServicer(AuditServiceServicer):
         self, request: pb.ListEarlyDeletionsRequest, context: object
     ) -> pb.ListEarlyDeletionsResponse:
         found = await self._store.early_deletions(
-            {uuid_from_pb(key, "retention_ms"): each for key, each in request.retention_ms.items()}
+            {
+                uuid_from_pb(key, "retention_ms"): retention_ms
+                for key, retention_ms in request.retention_ms.items()
+            }
         )
         return pb.ListEarlyDeletionsResponse(
             partitions=[
-                pb.EarlyDeletion(**each._asdict() | {"topic_id": str(each.topic_id)})
-                for each in found
+                pb.EarlyDeletion(**preview._asdict() | {"topic_id": str(preview.topic_id)})
+                for preview in found
             ]
         )
 

@@ -85,7 +85,7 @@ def _pieces(topic: TopicInfo, part_bytes: int, most: int) -> Iterator[pb.Topic]:
         yield whole
         return
     yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs, gaps=whole.gaps)
-    largest_bytes = max((each.ByteSize() for each in whole.partitions), default=0)
+    largest_bytes = max((partition.ByteSize() for partition in whole.partitions), default=0)
     most = max(1, min(most, part_bytes // (largest_bytes + 1)))
     for first in range(0, len(topic.partitions), most):
         partitions = whole.partitions[first : first + most]
@@ -118,7 +118,9 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
         return pb.WatchClusterMetadataResponse(version=value.version)
     part = _next_part(value)
     part.wal_epoch = value.wal_epoch
-    _content_of(part).defaults.extend(pb.ClusterDefault(**asdict(each)) for each in value.defaults)
+    _content_of(part).defaults.extend(
+        pb.ClusterDefault(**asdict(default)) for default in value.defaults
+    )
     if value.wal_floor >= 0:
         part.wal_floor = value.wal_floor
     if value.is_snapshot:

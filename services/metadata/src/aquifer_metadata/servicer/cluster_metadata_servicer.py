@@ -203,7 +203,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.AlterPartitionsResponse:
         cluster_requests.check_isr_changes(request.changes)
         results = await self._stores.partitions.change_isrs(
-            [convert.isr_change_from_pb(each) for each in request.changes]
+            [convert.isr_change_from_pb(change) for change in request.changes]
         )
         return fit_results(
             pb.AlterPartitionsResponse(results=map(convert.partition_result_to_pb, results))
@@ -216,7 +216,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         await self._stores.partitions.report_replicas(
             request.broker_id,
             request.broker_epoch,
-            [convert.replica_report_from_pb(each) for each in request.reports],
+            [convert.replica_report_from_pb(report) for report in request.reports],
         )
         return pb.ReportReplicasResponse()
 
@@ -241,8 +241,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         cluster_requests.check_named(request.reassignments)
         results, version = await self._stores.partitions.reassign(
             [
-                (TopicPartition(topic=each.topic, partition=each.partition), tuple(each.replicas))
-                for each in request.reassignments
+                (
+                    TopicPartition(topic=reassignment.topic, partition=reassignment.partition),
+                    tuple(reassignment.replicas),
+                )
+                for reassignment in request.reassignments
             ],
             per_partition=request.per_partition,
         )

@@ -54,11 +54,11 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         hand_overs: list[HandOver] = []
 
         async def parts() -> AsyncIterator[pb.RestoreClusterRequest]:
-            async for each in request_iterator:
-                if each.hand_over:
-                    hand_overs.append(HandOver.decode(each.hand_over))
+            async for request in request_iterator:
+                if request.hand_over:
+                    hand_overs.append(HandOver.decode(request.hand_over))
                     REQUEST_ELEMENTS.check(len(hand_overs))
-                yield each
+                yield request
 
         first, data = await join_manifest(parts())
         if first is None:
@@ -75,7 +75,8 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             restores_journal=first.restores_journal,
             hand_overs=hand_overs,
             unproven_topic_ids=[
-                uuid_from_pb(each, "unproven_topic_ids") for each in first.unproven_topic_ids
+                uuid_from_pb(topic_id, "unproven_topic_ids")
+                for topic_id in first.unproven_topic_ids
             ],
         )
         result = await self._store.restore(data, options)
@@ -86,7 +87,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def RestoreJournal(
         self, request: pb.RestoreJournalRequest, context: object
     ) -> pb.RestoreJournalResponse:
-        check_topic_names(*(each.topic for each in request.logs))
+        check_topic_names(*(log.topic for log in request.logs))
         head = request.head
         await self._store.restore_journal(
             JournalPart(
@@ -94,13 +95,13 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                 wal_epoch=request.wal_epoch,
                 logs=[
                     RestoredLog(
-                        log_from_pb(each.log),
-                        each.topic,
-                        each.rewind_offset,
-                        each.producers_position,
-                        list(map(gap_from_pb, each.gaps)),
+                        log_from_pb(log.log),
+                        log.topic,
+                        log.rewind_offset,
+                        log.producers_position,
+                        list(map(gap_from_pb, log.gaps)),
                     )
-                    for each in request.logs
+                    for log in request.logs
                 ],
                 chunks=list(map(chunk_from_pb, request.chunks)),
                 head=Head(head.sequence, head.hash) if request.HasField("head") else None,

@@ -15,8 +15,8 @@ def check_registration(request: pb.RegisterBrokerRequest) -> None:
     fields: dict[str, Iterable[str]] = {
         "the rack": [broker.rack],
         "the log service address": [broker.broker_log_address],
-        "a listener name": (each.listener for each in broker.endpoints),
-        "a listener's host": (each.host for each in broker.endpoints),
+        "a listener name": (endpoint.listener for endpoint in broker.endpoints),
+        "a listener's host": (endpoint.host for endpoint in broker.endpoints),
         "a log directory id": broker.log_dirs,
         "a feature": broker.features,
         "a topic default": (*defaults, *defaults.values()),
@@ -30,20 +30,20 @@ def check_registration(request: pb.RegisterBrokerRequest) -> None:
 def check_assigned(topics: Sequence[pb.NewTopic] | Sequence[pb.NewPartitions], most: int) -> None:
     """Raises `InvalidRequestError` for too many topics or assignments; `most` partitions may be created."""
     stored.TOPICS_PER_REQUEST.check(len(topics))
-    stored.new_partitions_bound(most).check(sum(len(each.assignments) for each in topics))
+    stored.new_partitions_bound(most).check(sum(len(topic.assignments) for topic in topics))
 
 
 def check_isr_changes(changes: Sequence[pb.AlterPartitionRequest]) -> None:
     """Raises `InvalidRequestError` for too many changes, or an ISR with more brokers than may exist."""
     stored.CHANGED_PARTITIONS.check(len(changes))
-    for each in changes:
-        stored.BROKERS.check(max(len(each.isr), len(each.broker_epochs)))
+    for change in changes:
+        stored.BROKERS.check(max(len(change.isr), len(change.broker_epochs)))
 
 
 def check_named(named: Sequence[pb.TopicPartition] | Sequence[pb.PartitionReassignment]) -> None:
     """Raises `InvalidRequestError` for too many partitions, or a topic name with NUL."""
     stored.CHANGED_PARTITIONS.check(len(named))
-    check_topic_names(each.topic for each in named)
+    check_topic_names(entry.topic for entry in named)
 
 
 def check_topic_names(names: Iterable[str]) -> None:

@@ -27,15 +27,15 @@ class ConversionServicer(ConversionServiceServicer):
     async def ReportConversions(
         self, request_iterator: AsyncIterator[pb.ReportConversionsRequest], context: object
     ) -> pb.ReportConversionsResponse:
-        parts = [each async for each in request_iterator]
+        parts = [request async for request in request_iterator]
         if not parts:
             raise InvalidRequestError("the call has no request; send one with the broker's reports")
         logs = {
-            log.key: log for log in logs_from_pb(each.log for each in parts if each.HasField("log"))
+            log.key: log for log in logs_from_pb(part.log for part in parts if part.HasField("log"))
         }
-        reports = [_report(each) for part in parts for each in part.reports]
-        for each in reports:
-            _check_log(each, logs.get(each.key))
+        reports = [_report(report) for part in parts for report in part.reports]
+        for report in reports:
+            _check_log(report, logs.get(report.key))
         if reports:
             await self._store.report(parts[0].broker_id, reports, logs)
             self._on_reported()
@@ -53,12 +53,12 @@ class ConversionServicer(ConversionServiceServicer):
                 attempt=now.conversion.failures + 1,
                 pending=[
                     pb.PendingConversionStep(
-                        partition=each.partition,
-                        reason=each.reason,
-                        text=each.text,
-                        for_ms=each.for_ms,
+                        partition=waiting.partition,
+                        reason=waiting.reason,
+                        text=waiting.text,
+                        for_ms=waiting.for_ms,
                     )
-                    for each in pending(now)
+                    for waiting in pending(now)
                 ],
                 finding=None if stuck is None else finding_to_pb(stuck),
             )

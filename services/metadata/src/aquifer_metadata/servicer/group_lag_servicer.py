@@ -35,18 +35,20 @@ class GroupLagServicer(GroupLagServiceServicer):
     ) -> pb.SummarizeGroupLagResponse:
         if request.kind not in _KINDS or request.limit < 1:
             raise InvalidRequestError("a kind and a positive limit are required")
-        ends = {KafkaUuid.parse(each.topic_id): dict(each.end_offsets) for each in request.topics}
-        if any(offset < 0 for each in ends.values() for offset in each.values()):
+        ends = {
+            KafkaUuid.parse(topic.topic_id): dict(topic.end_offsets) for topic in request.topics
+        }
+        if any(offset < 0 for offsets in ends.values() for offset in offsets.values()):
             raise InvalidRequestError("an end offset is negative")
         summary = await self._store.summarize(
             _KINDS[request.kind], request.broker_id, ends, min(request.limit, LAG_SERIES.most)
         )
         lags = [
-            pb.GroupLag(group_id=each.group_id, topic_id=str(each.topic_id), lag=each.lag)
-            for each in summary.largest
+            pb.GroupLag(group_id=entry.group_id, topic_id=str(entry.topic_id), lag=entry.lag)
+            for entry in summary.largest
         ]
         # With very long group ids, not all of them fit a message.
         listed, other_lag = next(pages(lags)), summary.other_lag
         if left_out := lags[len(listed) :]:
-            other_lag = (other_lag or 0) + sum(each.lag for each in left_out)
+            other_lag = (other_lag or 0) + sum(entry.lag for entry in left_out)
         return pb.SummarizeGroupLagResponse(largest=listed, other_lag=other_lag)

@@ -59,13 +59,15 @@ class GroupStateServicer(GroupStateServiceServicer):
     ) -> pb.ListShareStatesResponse:
         after = share_state_from_pb(request.after) if request.HasField("after") else None
         states = await self._store.shares(request.group_id, after, rows_to_read(request.page_size))
-        page, has_more = first_page([share_state_to_pb(each) for each in states], request.page_size)
+        page, has_more = first_page(
+            [share_state_to_pb(state) for state in states], request.page_size
+        )
         return pb.ListShareStatesResponse(states=page, has_more=has_more)
 
     async def ResetShareStates(
         self, request: pb.ResetShareStatesRequest, context: Context
     ) -> pb.ResetShareStatesResponse:
-        states = [share_state_from_pb(each) for each in request.states]
+        states = [share_state_from_pb(state) for state in request.states]
         await self._store.reset_shares(request.group_id, states, _coordination(request.coordinator))
         return pb.ResetShareStatesResponse()
 

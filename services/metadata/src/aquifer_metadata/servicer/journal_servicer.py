@@ -63,8 +63,8 @@ class JournalServicer(JournalServiceServicer):
     async def ListRounds(
         self, request: pb.ListRoundsRequest, context: object
     ) -> AsyncIterator[pb.ListRoundsResponse]:
-        async for each in self._store.rounds(request.shard, request.after):
-            yield pb.ListRoundsResponse(round=each.data)
+        async for journal_round in self._store.rounds(request.shard, request.after):
+            yield pb.ListRoundsResponse(round=journal_round.data)
 
     async def ListCoordinatedLogs(
         self, request: pb.ListCoordinatedLogsRequest, context: object
@@ -77,7 +77,7 @@ class JournalServicer(JournalServiceServicer):
         self, request: pb.GetChunksRequest, context: object
     ) -> pb.GetChunksResponse:
         COORDINATOR_REQUEST.check(len(request.offsets))
-        offsets = {convert.key_from_pb(each.key): each.offset for each in request.offsets}
+        offsets = {convert.key_from_pb(offset.key): offset.offset for offset in request.offsets}
         chunks = await self._store.chunks(offsets)
         return pb.GetChunksResponse(chunks=map(convert.chunk_to_pb, chunks))
 

@@ -27,22 +27,22 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
     ) -> pb.ReportKafkaBrokerResponse:
         report = request.report
         KAFKA_REPORT.check(report.ByteSize())
-        check_topic_names(*(each.name for each in report.topics))
+        check_topic_names(*(topic.name for topic in report.topics))
         if report.broker_id < 0:
             raise InvalidRequestError("broker_id is negative")
-        topic_ids = [uuid_from_pb(each.topic_id, "topic_id") for each in report.topics]
+        topic_ids = [uuid_from_pb(topic.topic_id, "topic_id") for topic in report.topics]
         led = [
             LedPartition(
                 topic_id,
-                each.partition,
+                replica.partition,
                 topic.name,
-                each.led.leader_epoch,
-                each.led.log_start_offset,
-                sorted(each.led.latest_epochs.items()),
+                replica.led.leader_epoch,
+                replica.led.log_start_offset,
+                sorted(replica.led.latest_epochs.items()),
             )
             for topic_id, topic in zip(topic_ids, report.topics, strict=True)
-            for each in topic.replicas
-            if each.HasField("led")
+            for replica in topic.replicas
+            if replica.HasField("led")
         ]
         await self._clusters.report(
             checked_cluster_id(report.cluster_id),
@@ -57,15 +57,15 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         self, request: pb.ClaimKafkaTopicsRequest, context: object
     ) -> pb.ClaimKafkaTopicsResponse:
         REQUEST_PARTITIONS.check(len(request.topic_ids))
-        topic_ids = [uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+        topic_ids = [uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
         owners = await self._clusters.claim(checked_cluster_id(request.cluster_id), topic_ids)
         return pb.ClaimKafkaTopicsResponse(other_owners=owners)
 
     async def ListKafkaBrokers(
         self, request: pb.ListKafkaBrokersRequest, context: object
     ) -> AsyncIterator[pb.ListKafkaBrokersResponse]:
-        async for each in self.brokers():
-            yield each
+        async for broker in self.brokers():
+            yield broker
 
     async def ListKafkaTopics(
         self, request: pb.ListKafkaTopicsRequest, context: object
@@ -73,7 +73,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         check_topic_names(request.topic)
         async for page in self._clusters.topics(request.topic, with_counts=request.with_counts):
             yield pb.ListKafkaTopicsResponse(
-                topics=[pb.KafkaTopic(**each._asdict()) for each in page]
+                topics=[pb.KafkaTopic(**cluster._asdict()) for cluster in page]
             )
 
     async def ForgetKafkaBrokers(
@@ -87,11 +87,11 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
 
     async def brokers(self) -> AsyncIterator[pb.ListKafkaBrokersResponse]:
         """The responses of `ListKafkaBrokers`."""
-        async for each in self._clusters.reports():
+        async for received in self._clusters.reports():
             yield pb.ListKafkaBrokersResponse(
-                report=pb.KafkaBrokerReport.FromString(each.report),
-                age_ms=each.age_ms,
-                other_owners=each.other_owners,
+                report=pb.KafkaBrokerReport.FromString(received.report),
+                age_ms=received.age_ms,
+                other_owners=received.other_owners,
             )
 
 

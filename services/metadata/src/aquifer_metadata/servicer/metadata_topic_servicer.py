@@ -27,8 +27,8 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         return pb.DescribeMetadataTopicResponse(
             topic=topic_to_pb(topic) if topic else None,
             brokers=[
-                Broker(broker_id=each.broker_id, endpoints=broker_to_pb(each).endpoints)
-                for each in brokers
+                Broker(broker_id=broker.broker_id, endpoints=broker_to_pb(broker).endpoints)
+                for broker in brokers
             ],
         )
 
@@ -78,7 +78,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         has_start = request.HasField("earliest_log_offset")
         page = PartitionSnapshot(
             topic_id_partition=convert.tip_from_pb(request.topic_id_partition),
-            segments=[convert.segment_metadata_from_pb(each) for each in request.segments],
+            segments=[convert.segment_metadata_from_pb(segment) for segment in request.segments],
             earliest_log_offset=request.earliest_log_offset if has_start else None,
             highest_offsets=dict(request.highest_offsets),
         )

@@ -12,10 +12,10 @@ def summaries_from_request(
     """Partitions with the versions that the caller knows."""
     return [
         (
-            convert.tip_from_pb(each.topic_id_partition),
-            each.known_version if each.HasField("known_version") else None,
+            convert.tip_from_pb(partition.topic_id_partition),
+            partition.known_version if partition.HasField("known_version") else None,
         )
-        for each in request.partitions
+        for partition in request.partitions
     ]
 
 

@@ -53,7 +53,7 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
         SOURCE_RANGES.check(len(request.topic_ids))
         if len(request.topic_ids) != len(request.partitions):
             raise InvalidRequestError("topic_ids and partitions must have the same length")
-        ids = {each: uuid_from_pb(each, "topic_ids") for each in set(request.topic_ids)}
+        ids = {topic_id: uuid_from_pb(topic_id, "topic_ids") for topic_id in set(request.topic_ids)}
         wanted = zip(map(ids.__getitem__, request.topic_ids), request.partitions, strict=True)
         found = await self._source.ranges(list(wanted))
         return pb.DescribeSourceRangesResponse(ranges=map(source_range_to_pb, found))
@@ -76,18 +76,20 @@ class ReadReplicaServicer(ReadReplicaServiceServicer):
         self, request: pb.AlterReplicaTopicsRequest, context: object
     ) -> pb.AlterReplicaTopicsResponse:
         topics = list(map(source_topic_from_pb, request.topics))
-        for each in topics:
-            check_topic_name(each.name)
-            if each.partitions < 1 or not 0 <= each.leader_epoch < _MAX_EPOCH:
-                raise InvalidRequestError(f"{each.name} has no partition, or an invalid epoch")
-        REQUEST_PARTITIONS.check(sum(each.partitions for each in topics))
+        for topic in topics:
+            check_topic_name(topic.name)
+            if topic.partitions < 1 or not 0 <= topic.leader_epoch < _MAX_EPOCH:
+                raise InvalidRequestError(f"{topic.name} has no partition, or an invalid epoch")
+        REQUEST_PARTITIONS.check(sum(topic.partitions for topic in topics))
         version = await self._store.alter(
             request.broker_epoch,
-            [uuid_from_pb(each, "removed_topic_ids") for each in request.removed_topic_ids],
+            [uuid_from_pb(topic_id, "removed_topic_ids") for topic_id in request.removed_topic_ids],
             topics,
             [
-                EpochFloor(uuid_from_pb(each.topic_id, "floors"), each.partition, each.leader_epoch)
-                for each in request.floors
+                EpochFloor(
+                    uuid_from_pb(floor.topic_id, "floors"), floor.partition, floor.leader_epoch
+                )
+                for floor in request.floors
             ],
         )
         return pb.AlterReplicaTopicsResponse(version=version)

@@ -62,7 +62,7 @@ class TransactionServicer(TransactionServiceServicer):
             request.transactional_id,
             producer_from_pb(request.producer),
             request.group_id,
-            [group_offset_from_pb(each) for each in request.offsets],
+            [group_offset_from_pb(offset) for offset in request.offsets],
             _coordination(request.coordinator),
         )
         return pb.StageOffsetsResponse(staged=staged)
@@ -73,7 +73,7 @@ class TransactionServicer(TransactionServiceServicer):
         pending = sorted(await self._log.pending_offsets(request.group_id))
         if request.HasField("after"):
             after = (request.after.topic, request.after.partition)
-            pending = [each for each in pending if each > after]
+            pending = [offset for offset in pending if offset > after]
         partitions = [TopicPartition(topic=topic, partition=index) for topic, index in pending]
         page = next(pages(partitions[: request.page_size])) if request.page_size > 0 else partitions
         return pb.ListPendingOffsetsResponse(partitions=page, has_more=len(page) < len(partitions))

@@ -39,25 +39,25 @@ class TrashServicer(TrashServiceServicer):
             check_topic_name(request.topic)
         async for page in self._store.deleted_topics(request.topic, with_sizes=request.with_sizes):
             yield pb.ListTrashedTopicsResponse(
-                topics=(pb.DeletedTopic(**each._asdict()) for each in page)
+                topics=(pb.DeletedTopic(**topic._asdict()) for topic in page)
             )
 
     async def GetTopicFates(
         self, request: pb.GetTopicFatesRequest, context: object
     ) -> pb.GetTopicFatesResponse:
         fates = await self._store.fates(
-            [convert.uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+            [convert.uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
         )
         return pb.GetTopicFatesResponse(
-            kept=(str(each) for each, is_kept in fates.items() if is_kept),
-            gone=(str(each) for each, is_kept in fates.items() if not is_kept),
+            kept=(str(topic_id) for topic_id, is_kept in fates.items() if is_kept),
+            gone=(str(topic_id) for topic_id, is_kept in fates.items() if not is_kept),
         )
 
     async def ReleaseDeletedTopics(
         self, request: pb.ReleaseDeletedTopicsRequest, context: object
     ) -> pb.ReleaseDeletedTopicsResponse:
         await self._store.release(
-            [convert.uuid_from_pb(each, "topic_ids") for each in request.topic_ids]
+            [convert.uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
         )
         return pb.ReleaseDeletedTopicsResponse()
 
@@ -76,8 +76,8 @@ class TrashServicer(TrashServiceServicer):
             raise InvalidRequestError(
                 f"a request records at most {_MAX_SEGMENTS} segments; send them in parts"
             )
-        segments = [convert.segment_metadata_from_pb(each) for each in request.segments]
-        for each in segments:
-            check_topic_name(each.topic_id_partition.topic)
+        segments = [convert.segment_metadata_from_pb(segment) for segment in request.segments]
+        for segment in segments:
+            check_topic_name(segment.topic_id_partition.topic)
         is_recorded = await self._store.record_restored(segments)
         return pb.RecordRestoredSegmentsResponse(is_recorded=is_recorded)

@@ -28,7 +28,7 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     ) -> pb.AddWalFileResponse:
         WAL_PARTITION_LIST.check(request.file.ByteSize())
         file = file_from_pb(request.file)
-        check_topic_names(*(each.topic for each in file.partitions))
+        check_topic_names(*(partition.topic for partition in file.partitions))
         await self._catalog.add(file)
         return pb.AddWalFileResponse()
 

@@ -277,7 +277,7 @@ def _run(connection: Connection, revision: str, index_wait_s: float) -> None:
 def _is_back(revision: str, current: str | None) -> bool:
     if revision in ("base", "head") or revision.startswith(("-", "+")):
         return revision[0] in "b-"
-    older = {each.revision for each in _scripts().walk_revisions(head=current or "base")}
+    older = {script.revision for script in _scripts().walk_revisions(head=current or "base")}
     return revision in older
 
 

@@ -33,9 +33,9 @@ def check_copies_redundant(now: Situation, tiered: Container[int]) -> None:
         tiered: The partitions that have a finished segment.
     """
     unproven = [
-        each.partition
-        for each in now.topic.partitions
-        if each.partition in tiered and not now.has_whole_log(each)
+        partition.partition
+        for partition in now.topic.partitions
+        if partition.partition in tiered and not now.has_whole_log(partition)
     ]
     if unproven:
         remedy = (
@@ -51,15 +51,15 @@ def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
     A replica without a lease may only be paused. An older leader of a compacted log relies on its predecessor having compacted
     what it uploaded, which a leader that verifies does not do.
     """
-    replicas = {broker_id for each in topic.partitions for broker_id in each.replicas}
+    replicas = {broker_id for partition in topic.partitions for broker_id in partition.replicas}
     features = {
-        each.broker_id: each.features
-        for each in brokers
-        if each.alive or each.broker_id in replicas
+        broker.broker_id: broker.features
+        for broker in brokers
+        if broker.alive or broker.broker_id in replicas
     }
-    if lacking := [key for key, each in features.items() if CONVERSION_FEATURE not in each]:
+    if lacking := [key for key, offered in features.items() if CONVERSION_FEATURE not in offered]:
         return f"brokers {lacking} cannot convert topics; upgrade them and set remote.log.storage.enable=true"
-    older = [key for key, each in features.items() if VERIFIED_CONVERSION_FEATURE not in each]
+    older = [key for key, offered in features.items() if VERIFIED_CONVERSION_FEATURE not in offered]
     if is_converting_compacted(topic.configs) and 0 < len(older) < len(features):
         return f"brokers {older} upload compacted logs by the rules of an earlier release; finish the upgrade"
     return ""

@@ -46,13 +46,13 @@ def pending(now: Situation) -> list[Pending]:
     """What concerns the whole topic, then the partitions."""
     steps = list(_of_topic(now))
     if now.conversion.phase in (Phase.TIERING, Phase.SEALED):
-        steps += filter(None, (_of_partition(now, each) for each in now.topic.partitions))
+        steps += filter(None, (_of_partition(now, partition) for partition in now.topic.partitions))
     return steps
 
 
 def finding(now: Situation) -> Finding | None:
     """None while it makes progress."""
-    name, stuck = now.topic.name, [each for each in pending(now) if each.is_stuck]
+    name, stuck = now.topic.name, [waiting for waiting in pending(now) if waiting.is_stuck]
     if not stuck:
         return None
     where = "" if stuck[0].partition is None else f" in partition {stuck[0].partition}"
@@ -66,7 +66,7 @@ def finding(now: Situation) -> Finding | None:
         name,
         f"the conversion of {name} is stuck{where}: {stuck[0].text}",
         remedy,
-        [(name, each.partition) for each in stuck if each.partition is not None],
+        [(name, waiting.partition) for waiting in stuck if waiting.partition is not None],
     )
 
 

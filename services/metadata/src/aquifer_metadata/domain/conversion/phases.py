@@ -54,7 +54,7 @@ def _is_done(now: Situation) -> bool:
     if now.conversion.phase is Phase.DRAINING:
         return not now.transactions and now.elapsed_ms >= _MIN_DRAIN_MS
     reports = map(now.report_of, now.topic.partitions)
-    return all(each is not None and not each.waits_for for each in reports)
+    return all(report is not None and not report.waits_for for report in reports)
 
 
 def _failed(now: Situation, phase: Phase) -> Conversion:

@@ -155,10 +155,10 @@ def select_topics(
         journal: Partitions in the rebuilt journal.
     """
     found = {
-        each.topic_id: TopicEvidence(topic_id=each.topic_id, name=each.name, restored=each)
-        for each in restored
+        topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
+        for topic in restored
     }
-    ids_by_name = {each.name: each.topic_id for each in restored}
+    ids_by_name = {topic.name: topic.topic_id for topic in restored}
 
     def evidence(topic_id: KafkaUuid, name: str) -> TopicEvidence:
         return found.setdefault(topic_id, TopicEvidence(topic_id=topic_id, name=name))
@@ -173,25 +173,27 @@ def select_topics(
         evidence(partition.topic_id, partition.topic).remote[partition.partition] = partition
     for rebuilt in journal:
         evidence(rebuilt.topic_id, rebuilt.topic).journal[rebuilt.partition] = rebuilt
-    in_use = {each.topic_id for each in found.values() if each.local}
+    in_use = {candidate.topic_id for candidate in found.values() if candidate.local}
     for broker_id, log in _strays(reports):
         _consider_stray(evidence(KafkaUuid.parse(log.topic_id), log.topic), broker_id, log)
 
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
-    for each in found.values():
-        each.local |= each.strays
-        foreign = not (each.local or each.journal) and (
-            each.topic_id in unproven or any(part.has_leader for part in each.remote.values())
+    for candidate in found.values():
+        candidate.local |= candidate.strays
+        foreign = not (candidate.local or candidate.journal) and (
+            candidate.topic_id in unproven
+            or any(part.has_leader for part in candidate.remote.values())
         )
-        if each.restored or not (foreign or each.topic_id in excluded):
-            by_name[collision_name(each.name)].append(each)
+        if candidate.restored or not (foreign or candidate.topic_id in excluded):
+            by_name[collision_name(candidate.name)].append(candidate)
     return [
-        max(by_name[name], key=lambda each: _precedence(each, in_use)) for name in sorted(by_name)
+        max(by_name[name], key=lambda candidate: _precedence(candidate, in_use))
+        for name in sorted(by_name)
     ]
 
 
 def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
-    return [(each.broker_id, log) for each in reports for log in each.strays if log.topic_id]
+    return [(report.broker_id, log) for report in reports for log in report.strays if log.topic_id]
 
 
 def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
@@ -199,7 +201,7 @@ def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None
     if topic.is_coordinated:
         return
     remote = topic.remote.get(log.partition)
-    is_needed = all(each.empty for each in topic.local.get(log.partition, {}).values())
+    is_needed = all(copy.empty for copy in topic.local.get(log.partition, {}).values())
     if is_needed and not log.empty and (remote is None or remote.leader_epoch <= log.leader_epoch):
         topic.strays.setdefault(log.partition, {})[broker_id] = log
 
@@ -215,9 +217,9 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
         in_use: Ids that have a log that is not a stray.
     """
     is_restored = topic.restored is not None
-    written_ms = max((each.modified_ms for each in topic.logs), default=0)
-    copied_ms = max((each.copied_ms for each in topic.remote.values()), default=0)
-    journaled_ms = max([copied_ms, *(each.written_ms for each in topic.journal.values())])
+    written_ms = max((log.modified_ms for log in topic.logs), default=0)
+    copied_ms = max((remote.copied_ms for remote in topic.remote.values()), default=0)
+    journaled_ms = max([copied_ms, *(journal.written_ms for journal in topic.journal.values())])
     if topic.journal and not is_restored:
         return 2, max(written_ms, journaled_ms) + _CLOCK_TOLERANCE_MS, copied_ms, False
     if topic.journal:
@@ -259,12 +261,17 @@ def _partition(
     known = topic.restored.partition(number) if topic.restored else None
     holders = topic.local.get(number, {})
     assigned = known.replicas if known else ()
-    preferred = [each for each in dict.fromkeys([*assigned, *brokers]) if each in brokers]
+    preferred = [
+        broker_id for broker_id in dict.fromkeys([*assigned, *brokers]) if broker_id in brokers
+    ]
     vacancies = max(0, (len(assigned) or default_factor) - len(holders))
-    members = {*holders, *[each for each in preferred if each not in holders][:vacancies]}
+    members = {
+        *holders,
+        *[broker_id for broker_id in preferred if broker_id not in holders][:vacancies],
+    }
     sources = [known, topic.remote.get(number), topic.journal.get(number), *holders.values()]
-    leader_epoch = max((each.leader_epoch for each in sources if each is not None), default=0)
-    replicas = tuple(each for each in preferred if each in members)
+    leader_epoch = max((source.leader_epoch for source in sources if source is not None), default=0)
+    replicas = tuple(broker_id for broker_id in preferred if broker_id in members)
     if topic.is_coordinated:
         replicas = replicas[:1]  # The first broker to register becomes its home.
     partition = PartitionInfo(
@@ -290,7 +297,7 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
     if topic.is_coordinated:
         configs.pop(CONVERSION, None)
         configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}
-    elif any(each.diskless for each in topic.logs):
+    elif any(log.diskless for log in topic.logs):
         configs[_TIERED] = "true"
         configs |= implied_configs(configs, before={DISKLESS_ENABLE: "true"})
     if not topic.restored and (topic.journal or not topic.local):

@@ -82,18 +82,23 @@ class SqlAccessStore:
             entry.validate()
         for credential in change.added_credentials:
             credential.validate()
-        replaced = [(each.name, each.mechanism) for each in change.added_credentials]
+        replaced = [
+            (credential.name, credential.mechanism) for credential in change.added_credentials
+        ]
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await _apply(
-                connection, acl, change.removed_acls, [each._asdict() for each in change.added_acls]
+                connection,
+                acl,
+                change.removed_acls,
+                [binding._asdict() for binding in change.added_acls],
             )
             await _apply(
                 connection,
                 scram_credential,
                 [*change.removed_credentials, *replaced],
-                [asdict(each) for each in change.added_credentials],
+                [asdict(credential) for credential in change.added_credentials],
             )
             await advance_access(connection)
             await changes.finish(force=True)
@@ -206,8 +211,8 @@ async def _state(connection: AsyncConnection) -> AccessState:
     return AccessState(
         version=row.access_version,
         suspended=row.access_suspended,
-        acls=[Acl._make(each) for each in await connection.execute(select(acl))],
-        credentials=[ScramCredential(**each._asdict()) for each in credentials],
+        acls=[Acl._make(row) for row in await connection.execute(select(acl))],
+        credentials=[ScramCredential(**credential._asdict()) for credential in credentials],
     )
 
 

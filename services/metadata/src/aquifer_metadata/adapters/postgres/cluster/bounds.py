@@ -82,13 +82,13 @@ async def record_bounds(
     """See `RecordKnownBounds`."""
     rows = _given(
         [
-            each.known._asdict()
+            reported.known._asdict()
             | {
-                "topic_id": to_uuid(each.topic_id),
-                "partition": each.partition,
-                "version": each.version + 1,
+                "topic_id": to_uuid(reported.topic_id),
+                "partition": reported.partition,
+                "version": reported.version + 1,
             }
-            for each in bounds
+            for reported in bounds
         ]
     )
     await connection.execute(_RECORD, rows)
@@ -117,7 +117,9 @@ async def accept_losses(
     )
     found = map(_stored, await connection.execute(query))
     accepted = [
-        each._replace(known=each.known.accepted()) for each in found if each.partition in partitions
+        reported._replace(known=reported.known.accepted())
+        for reported in found
+        if reported.partition in partitions
     ]
     await record_bounds(connection, accepted)
 

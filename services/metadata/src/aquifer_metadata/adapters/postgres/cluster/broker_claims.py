@@ -108,7 +108,9 @@ def _starting(held: Row[Any]) -> PreconditionError:
 
 
 def _running(registered: Row[Any]) -> PreconditionError:
-    addresses = ", ".join(f"{each['host']}:{each['port']}" for each in registered.endpoints)
+    addresses = ", ".join(
+        f"{endpoint['host']}:{endpoint['port']}" for endpoint in registered.endpoints
+    )
     return _in_use(registered.broker_id, f"the broker at {addresses}", registered.lease_expires_at)
 
 

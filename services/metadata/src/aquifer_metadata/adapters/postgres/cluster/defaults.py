@@ -45,7 +45,7 @@ async def compare_defaults(
     """Returns whether they have changed. `before` is from before an operator's change."""
     connection = changes.connection
     state = (await connection.execute(_STATE)).one()
-    current = {each["key"]: ClusterDefault(**each) for each in state.defaults}
+    current = {default["key"]: ClusterDefault(**default) for default in state.defaults}
     brokers = await load_broker_defaults(connection)
     occasion = Occasion(
         edited=() if before is None else edited_keys(before, brokers),
@@ -53,7 +53,9 @@ async def compare_defaults(
         has_waited=bool(state.has_waited),
     )
     configs: Sequence[Mapping[str, str]] = ()
-    if any(set(values_of(key, brokers).values()) - {each.value} for key, each in current.items()):
+    if any(
+        set(values_of(key, brokers).values()) - {default.value} for key, default in current.items()
+    ):
         configs = (await connection.scalars(select(topic.c.configs).distinct())).all()
     agreed = (
         agree(
@@ -61,11 +63,11 @@ async def compare_defaults(
             current.get(key),
             brokers,
             occasion,
-            is_relied_on=any(relies_on(key, each, current.values()) for each in configs),
+            is_relied_on=any(relies_on(key, config, current.values()) for config in configs),
         )
         for key in DELETING_KEYS
     )
-    if (rows := [asdict(each) for each in agreed if each]) == state.defaults:
+    if (rows := [asdict(default) for default in agreed if default]) == state.defaults:
         return False
     await connection.execute(update(cluster).values(defaults=rows))
     return True

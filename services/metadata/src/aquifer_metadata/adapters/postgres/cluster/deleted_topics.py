@@ -93,10 +93,10 @@ class KeptTopic:
         """Fills in what a request leaves open: the settings, the partition count and the brokers that have the logs."""
         configs = configs_to_store({**self.configs, **new.configs}, self.configs, new.configs)
         count = max(new.num_partitions, len(new.assignments), len(self.partitions))
-        known = {each.broker_id for each in brokers}
+        known = {broker.broker_id for broker in brokers}
         replicas = [
-            tuple(broker_id for broker_id in each.get("replicas", ()) if broker_id in known)
-            for each in self.partitions
+            tuple(broker_id for broker_id in partition.get("replicas", ()) if broker_id in known)
+            for partition in self.partitions
         ]
         survivors = next(filter(None, replicas), ())
         if is_coordinated(configs) or not survivors:
@@ -124,11 +124,15 @@ class KeptTopic:
                 metadata={"topic": given.name},
             )
         had = {
-            number: tuple(each.get("replicas", ())) for number, each in enumerate(self.partitions)
+            number: tuple(stored.get("replicas", ()))
+            for number, stored in enumerate(self.partitions)
         }
         if completed.assignments and (
             given.replication_factor not in (-1, len(had[0]))
-            or any(set(given.assignments.get(key, each)) != set(each) for key, each in had.items())
+            or any(
+                set(given.assignments.get(key, replicas)) != set(replicas)
+                for key, replicas in had.items()
+            )
         ):
             raise InvalidRequestError(
                 f"topic id {given.topic_id} returns to the brokers that have its logs; leave the"
@@ -152,13 +156,13 @@ class KeptTopic:
         self, partitions: Sequence[PartitionInfo], brokers: Sequence[BrokerInfo]
     ) -> tuple[PartitionInfo, ...]:
         """Returns the new partitions to the brokers that they had, in epochs above the old ones."""
-        known = {each.broker_id for each in brokers}
-        live = {each.broker_id for each in brokers if each.alive}
+        known = {broker.broker_id for broker in brokers}
+        live = {broker.broker_id for broker in brokers if broker.alive}
         result = list(partitions)
         for number, kept in enumerate(self.partitions[: len(result)]):
             if not kept:
                 continue
-            replicas = tuple(each for each in kept["replicas"] if each in known)
+            replicas = tuple(broker_id for broker_id in kept["replicas"] if broker_id in known)
             if replicas and not is_coordinated(self.configs):
                 result[number] = _returned(result[number], replicas, kept["isr"], live)
             result[number] = replace(
@@ -184,8 +188,8 @@ def _returned(
     )
     if len(replicas) == 1:
         return replace(partition, leader_recovering=True)
-    in_sync = tuple(each for each in replicas if each in isr)
-    awaited = tuple(each for each in in_sync if each in live) or in_sync or replicas
+    in_sync = tuple(broker_id for broker_id in replicas if broker_id in isr)
+    awaited = tuple(broker_id for broker_id in in_sync if broker_id in live) or in_sync or replicas
     return replace(partition, leader=NO_LEADER, last_known_isr=awaited)
 
 

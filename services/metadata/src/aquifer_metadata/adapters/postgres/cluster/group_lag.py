@@ -66,9 +66,9 @@ class SqlGroupLagStore:
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
         values = {
-            "topic_ids": [to_uuid(topic_id) for topic_id, each in ends.items() for _ in each],
-            "partitions": [number for each in ends.values() for number in each],
-            "end_offsets": [offset for each in ends.values() for offset in each.values()],
+            "topic_ids": [to_uuid(topic_id) for topic_id, offsets in ends.items() for _ in offsets],
+            "partitions": [number for offsets in ends.values() for number in offsets],
+            "end_offsets": [offset for offsets in ends.values() for offset in offsets.values()],
             "broker_id": broker_id,
             "limit": limit,
         }
@@ -81,7 +81,7 @@ class SqlGroupLagStore:
             )
             if not rows or rows[0].total_count == len(rows):
                 return LagSummary(largest=largest)
-            other_lag = int(rows[0].total_lag) - sum(each.lag for each in largest)
+            other_lag = int(rows[0].total_lag) - sum(entry.lag for entry in largest)
             return LagSummary(largest=largest, other_lag=other_lag)
 
         return await self._database.snapshot(work)

@@ -18,8 +18,8 @@ _RESUMED: Final = """unnest(
   CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[]), CAST(:offsets AS bigint[])
 ) r (topic_id, partition, leader_epoch, resume_offset)"""
 _STATEMENTS: Final = tuple(
-    text(each)
-    for each in (
+    text(statement)
+    for statement in (
         f"""
 UPDATE topic_partition p
 SET resumed_at = (jsonb_build_array(jsonb_build_array(r.leader_epoch, resume_offset)) || resumed_at) - {_REMEMBERED}

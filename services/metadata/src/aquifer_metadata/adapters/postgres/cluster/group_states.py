@@ -98,10 +98,10 @@ class SqlGroupStateStore:
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
     ) -> None:
-        rows = [_key(group_id, each) | _values(each) for each in states]
+        rows = [_key(group_id, state) | _values(state) for state in states]
         is_group = _SHARE.group_id == group_id
         used_topics = select(_SHARE.topic_id).where(is_group, _IS_USED).correlate(None)
-        unread = {UUID(bytes=each.topic_id.raw) for each in states if each.start_offset < 0}
+        unread = {UUID(bytes=state.topic_id.raw) for state in states if state.start_offset < 0}
         forget = delete(share_state).where(
             is_group, has_id_of(_SHARE.topic_id, unread), _SHARE.topic_id.not_in(used_topics)
         )
@@ -181,7 +181,10 @@ def _key(group_id: str, state: ShareState) -> dict[str, Any]:
 
 
 def _values(state: ShareState) -> dict[str, Any]:
-    return {"start_offset": state.start_offset, "ranges": [list(each) for each in state.ranges]}
+    return {
+        "start_offset": state.start_offset,
+        "ranges": [list(state_range) for state_range in state.ranges],
+    }
 
 
 def _state(row: Row[Any]) -> ShareState:
@@ -189,5 +192,5 @@ def _state(row: Row[Any]) -> ShareState:
         topic_id=KafkaUuid(row.topic_id.bytes),
         partition=row.partition,
         start_offset=row.start_offset,
-        ranges=tuple(DeliveryRange(*each) for each in row.ranges),
+        ranges=tuple(DeliveryRange(*state_range) for state_range in row.ranges),
     )

@@ -26,7 +26,7 @@ class PartitionHealth:
     def __init__(self, database: Database, meter: Meter | None = None) -> None:
         self._database = database
         meter = meter or get_meter("aquifer_metadata")
-        self._gauges = [meter.create_gauge(**each.arguments) for each in _COUNTS]
+        self._gauges = [meter.create_gauge(**count.arguments) for count in _COUNTS]
 
     async def record(self) -> None:
         """Updates the gauges."""

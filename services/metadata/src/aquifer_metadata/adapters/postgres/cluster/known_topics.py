@@ -124,8 +124,11 @@ async def attached(
             metadata={"from": "", "to": ""},
         )
     return tuple(
-        replace(each, leader_epoch=max(each.leader_epoch, epochs.get(each.partition, -1) + 1))
-        for each in map(leadership.recovering, partitions)
+        replace(
+            recovering,
+            leader_epoch=max(recovering.leader_epoch, epochs.get(recovering.partition, -1) + 1),
+        )
+        for recovering in map(leadership.recovering, partitions)
     )
 
 

@@ -72,7 +72,7 @@ class SqlMetadataTopicStore:
     async def describe(self) -> tuple[TopicInfo | None, list[BrokerInfo]]:
 
         async def work(connection: AsyncConnection) -> tuple[TopicInfo | None, list[BrokerInfo]]:
-            live = [each for each in await load_brokers(connection) if each.alive]
+            live = [broker for broker in await load_brokers(connection) if broker.alive]
             return await _find(connection), live
 
         return await self._database.snapshot(work)
@@ -138,7 +138,9 @@ class SqlMetadataTopicStore:
     ) -> tuple[RemotePartitionDeleteState | None, int]:
         columns = remote_log_partition.c
         query = select(columns.delete_state, columns.version).filter_by(**partition_key(tip).values)
-        row = (await self._database.read(lambda each: each.execute(query))).one_or_none()
+        row = (
+            await self._database.read(lambda connection: connection.execute(query))
+        ).one_or_none()
         state, version = row or (None, 0)
         return None if state is None else RemotePartitionDeleteState(state), version
 
@@ -149,7 +151,7 @@ class SqlMetadataTopicStore:
                 row.version,
                 row.highest_leader_epoch,
             )
-            for row in await self._database.read(lambda each: each.execute(_PARTITIONS))
+            for row in await self._database.read(lambda connection: connection.execute(_PARTITIONS))
         ]
 
     async def replace(
@@ -158,7 +160,7 @@ class SqlMetadataTopicStore:
         tip = page.topic_id_partition
         if state not in (TopicState.ACTIVE, TopicState.IMPORTING):
             raise InvalidRequestError(f"metadata cannot be replaced in state {state}")
-        if any(each.topic_id_partition != tip for each in page.segments):
+        if any(segment.topic_id_partition != tip for segment in page.segments):
             raise InvalidRequestError(f"a segment does not belong to {tip}")
         now_ms = self._clock.now_ms()
         partition = partition_key(tip).values | {"topic": tip.topic, "leader_epoch": -1}
@@ -185,7 +187,8 @@ class SqlMetadataTopicStore:
 
     async def _insert(self, changes: ClusterTransaction, new: NewTopic, state: TopicState) -> None:
         live = sum(
-            each.alive and not each.is_stateless for each in await load_brokers(changes.connection)
+            broker.alive and not broker.is_stateless
+            for broker in await load_brokers(changes.connection)
         )
         factor = min(new.replication_factor, live, self._defaults.max_replication_factor or live)
         partitions = await PartitionFactory(self._defaults).of_new(

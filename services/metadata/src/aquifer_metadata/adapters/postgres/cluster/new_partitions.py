@@ -157,7 +157,7 @@ class PartitionFactory:
             placement.check_assignments(
                 assignments,
                 first_partition=first,
-                known=frozenset(each.broker_id for each in await self.brokers(connection)),
+                known=frozenset(broker.broker_id for broker in await self.brokers(connection)),
                 most=None if has_homes else self._defaults.max_replication_factor,
             )
         elif has_homes:
@@ -179,15 +179,17 @@ class PartitionFactory:
         made = homes.created(
             numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
         )
-        self._homes.update(each.leader for each in made)
+        self._homes.update(partition.leader for partition in made)
         return made
 
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]
     ) -> tuple[PartitionInfo, ...]:
         brokers = await self.brokers(connection)
-        for each in set(replicas.values()):
-            placement.check_can_replicate(each, brokers, self._defaults.max_replication_factor)
+        for assignment in set(replicas.values()):
+            placement.check_can_replicate(
+                assignment, brokers, self._defaults.max_replication_factor
+            )
         if self._present is not None:
             self._present += len(replicas)
         live = {broker.broker_id for broker in brokers if broker.alive}

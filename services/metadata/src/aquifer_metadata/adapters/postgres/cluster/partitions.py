@@ -74,13 +74,13 @@ async def apply_transition(
     """
     live = await live_broker_epochs(changes.connection)
     found = await load_partitions(changes.connection, condition)
-    found = [each for each in found if not each.coordinated]
+    found = [stored for stored in found if not stored.coordinated]
     routed = await _routing_of(changes, found, brokers_before)
     changed = {
-        each.key: after
-        for each in found
-        if (after := routed(each, transition(each.state, live=live, unclean=each.unclean)))
-        != each.state
+        stored.key: after
+        for stored in found
+        if (after := routed(stored, transition(stored.state, live=live, unclean=stored.unclean)))
+        != stored.state
     }
     await _store(changes, changed)
 
@@ -93,14 +93,16 @@ async def move_homes(
 ) -> None:
     """Gives the coordinated partitions their homes among the brokers that can serve now."""
     stored: defaultdict[uuid.UUID, list[StoredPartition]] = defaultdict(list)
-    for each in await load_partitions(changes.connection, IS_COORDINATED):
-        if each.coordinated:
-            stored[each.key[0]].append(each)
+    for partition in await load_partitions(changes.connection, IS_COORDINATED):
+        if partition.coordinated:
+            stored[partition.key[0]].append(partition)
     if not stored:
         return
     brokers = await load_brokers(changes.connection)
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
-    before = {key: [each.state for each in partitions] for key, partitions in stored.items()}
+    before = {
+        key: [partition.state for partition in partitions] for key, partitions in stored.items()
+    }
     moved = homes.rehomed(before, homes.candidates(brokers), registered=registered)
     changed = {
         old.key: after
@@ -129,9 +131,11 @@ class SqlPartitionStore:
             found = await _by_id(changes.connection, requests)
             current = [
                 None
-                if each and each.coordinated and request.leader_epoch != each.state.leader_epoch
-                else each
-                for request, each in zip(requests, found, strict=True)
+                if stored
+                and stored.coordinated
+                and request.leader_epoch != stored.state.leader_epoch
+                else stored
+                for request, stored in zip(requests, found, strict=True)
             ]
             return await _apply_each(
                 changes,
@@ -205,7 +209,7 @@ class SqlPartitionStore:
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             brokers = await load_brokers(changes.connection)
-            live = {each.broker_id: each for each in brokers if each.alive}
+            live = {broker.broker_id: broker for broker in brokers if broker.alive}
             found = await _by_name(
                 changes.connection, partitions if partitions or per_partition else None
             )
@@ -300,7 +304,7 @@ async def _routing_of(
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> Callable[[StoredPartition, PartitionInfo], PartitionInfo]:
     """A function that completes the next state of those that are leader-based."""
-    is_needed = any(each.leader_based for each in partitions)
+    is_needed = any(partition.leader_based for partition in partitions)
     brokers = await load_brokers(changes.connection) if is_needed else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     return lambda stored, after: (
@@ -318,14 +322,14 @@ async def _store(
 async def _by_id(
     connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport]
 ) -> list[StoredPartition | None]:
-    keys = [(to_uuid(each.topic_id), each.partition) for each in requests]
+    keys = [(to_uuid(request.topic_id), request.partition) for request in requests]
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
     stored = await load_partitions(
         connection,
         has_id_of(topic_partition.c.topic_id, {topic_id for topic_id, _ in keys}),
         topic_partition.c.partition == any_(numbers),
     )
-    found = {each.key: each for each in stored}
+    found = {partition.key: partition for partition in stored}
     return [found.get(key) for key in keys]
 
 
@@ -337,8 +341,8 @@ async def _by_name(
         [] if names is None else [names_one_of(topic.c.name, topic_partition.c.partition, names)]
     )
     return {
-        TopicPartition(topic=each.topic, partition=each.state.partition): each
-        for each in await load_partitions(connection, *conditions)
+        TopicPartition(topic=stored.topic, partition=stored.state.partition): stored
+        for stored in await load_partitions(connection, *conditions)
     }
 
 

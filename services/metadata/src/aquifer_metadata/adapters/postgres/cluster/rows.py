@@ -113,8 +113,8 @@ def names_one_of(
     named: Collection[TopicPartition],
 ) -> ColumnElement[bool]:
     """Matches columns against any number of partitions."""
-    topics = literal([each.topic for each in named], ARRAY(Text))
-    numbers = literal([each.partition for each in named], ARRAY(Integer))
+    topics = literal([key.topic for key in named], ARRAY(Text))
+    numbers = literal([key.partition for key in named], ARRAY(Integer))
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))
 
 
@@ -307,7 +307,7 @@ async def insert_partitions(
 ) -> None:
     """Adds partitions, each given with its topic's id."""
     await connection.execute(
-        insert(topic_partition), [partition_values(*each) for each in partitions]
+        insert(topic_partition), [partition_values(*partition) for partition in partitions]
     )
 
 

@@ -131,7 +131,7 @@ class SqlTopicStore:
 
     async def creation_defaults(self) -> Mapping[str, str]:
         counts = await self._database.read(PartitionFactory(self._defaults).default_counts)
-        return {key: str(each.value) for key, each in counts.items() if each.is_certain}
+        return {key: str(agreed.value) for key, agreed in counts.items() if agreed.is_certain}
 
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
 
@@ -156,9 +156,11 @@ class SqlTopicStore:
             await creation.flush()
             # A topic that is created under its id may continue a log.
             made = (
-                each.topic for each, new in zip(results, topics, strict=True) if not new.topic_id
+                result.topic
+                for result, new in zip(results, topics, strict=True)
+                if not new.topic_id
             )
-            await begin_bounds(connection, [to_uuid(each.topic_id) for each in made if each])
+            await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in made if topic])
             return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
         return await self._write(work)
@@ -188,8 +190,8 @@ class SqlTopicStore:
                 return TopicResult(name=name, topic_id=from_uuid(topic_id))
 
             results = [deleted(id_of.get(name), name, None) for name in names]
-            results += [deleted(to_uuid(each), "", each) for each in topic_ids]
-            tiered = {each for each in gone if REMOTE_STORAGE_ENABLE in configs[each]}
+            results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
+            tiered = {topic_id for topic_id in gone if REMOTE_STORAGE_ENABLE in configs[topic_id]}
             final = await self._keep(connection, gone, configs)
             await self._remove(changes, gone, tiered)
             await deleted_topics.make_due(connection, final)
@@ -204,7 +206,7 @@ class SqlTopicStore:
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
             named = has_text_of(topic.c.name, (new.name for new in topics))
-            found = {each.name: each for each in await load_topics(connection, named)}
+            found = {topic.name: topic for topic in await load_topics(connection, named)}
             factory = PartitionFactory(self._defaults)
             factory.check_total(
                 (len(found[new.name].partitions), new.total_count)
@@ -320,7 +322,7 @@ class SqlTopicStore:
         by_default = await connection.scalar(select(cluster.c.trash_by_default))
         if not (grace_ms := self._trash.cluster_grace_ms(by_default=bool(by_default))):
             return set()
-        final = {each for each in names if self._trash.has_opted_out(names[each], configs[each])}
+        final = {name for name in names if self._trash.has_opted_out(names[name], configs[name])}
         await deleted_topics.keep(
             connection, names.keys() - final, now_ms=self._clock.now_ms(), grace_ms=grace_ms
         )
@@ -436,9 +438,11 @@ async def _grown(
         return TopicResult.failed(new.name, error)
     if not validate_only:
         topic_id = to_uuid(found.topic_id)
-        await insert_partitions(changes.connection, [(topic_id, each) for each in added])
+        await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
         if is_coordinated(found.configs):
-            await start_logs(changes.connection, [(topic_id, each.partition) for each in added])
+            await start_logs(
+                changes.connection, [(topic_id, partition.partition) for partition in added]
+            )
         changes.topic_ids.add(topic_id)
     grown = replace(found, partitions=found.partitions + added)
     return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
@@ -479,7 +483,7 @@ async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInf
     """Stores validated topics."""
     if not topics:
         return
-    by_id = {to_uuid(each.topic_id): each for each in topics}
+    by_id = {to_uuid(topic.topic_id): topic for topic in topics}
     rows = [
         {
             "topic_id": topic_id,
@@ -492,15 +496,19 @@ async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInf
     await changes.connection.execute(insert(topic), rows)
     await insert_partitions(
         changes.connection,
-        [(topic_id, each) for topic_id, made in by_id.items() for each in made.partitions],
+        [
+            (topic_id, partition)
+            for topic_id, made in by_id.items()
+            for partition in made.partitions
+        ],
     )
     await start_logs(
         changes.connection,
         [
-            (topic_id, each.partition)
+            (topic_id, partition.partition)
             for topic_id, made in by_id.items()
             if is_coordinated(made.configs)
-            for each in made.partitions
+            for partition in made.partitions
         ],
     )
     changes.topic_ids.update(by_id)

@@ -41,7 +41,7 @@ _PAGE_SIZE: Final = 100
 _EXPIRY_BATCH: Final = 10_000
 _COLUMNS: Final = transaction_log.c
 _PRODUCERS: Final = ("producer", "previous_producer", "marker_producer")
-_IS_UNFINISHED: Final = _COLUMNS.phase.in_([each.value for each in UNFINISHED])
+_IS_UNFINISHED: Final = _COLUMNS.phase.in_([phase.value for phase in UNFINISHED])
 
 # Versions start at the clock, so that an id that expires and returns never repeats one.
 _CREATE: Final = (
@@ -180,10 +180,10 @@ class SqlTransactionLog:
             .with_for_update(read=True)
         )
         rows = [
-            asdict(each)
+            asdict(offset)
             | {"id": transactional_id, "group_id": group_id}
-            | {"topic_id": to_uuid(each.topic_id) if each.topic_id else None}
-            for each in offsets
+            | {"topic_id": to_uuid(offset.topic_id) if offset.topic_id else None}
+            for offset in offsets
         ]
 
         async def work(connection: AsyncConnection) -> bool:
@@ -218,7 +218,8 @@ def transaction_values(transaction: Transaction) -> dict[str, Any]:
     values |= {name: list(values[name]) for name in _PRODUCERS}
     values["phase"] = transaction.phase.value
     values["partitions"] = [
-        [str(each.topic_id), each.topic, each.partition] for each in transaction.partitions
+        [str(partition.topic_id), partition.topic, partition.partition]
+        for partition in transaction.partitions
     ]
     return values
 

@@ -92,7 +92,7 @@ class SqlClusterWatch:
                 update,
                 wal_epoch=row.wal_epoch,
                 wal_floor=row.wal_floor,
-                defaults=tuple(ClusterDefault(**each) for each in row.defaults),
+                defaults=tuple(ClusterDefault(**default) for default in row.defaults),
             )
 
         return await self._database.snapshot(work)

@@ -62,13 +62,13 @@ class ConversionDriver:
             forget = delete(conversion_report).where(_IS_OBSOLETE)
             await self._database.write(lambda connection: connection.execute(forget))
         is_hurried = False
-        for each in await self._database.snapshot(load_situations) if is_converting else ():
-            state = next_phase(each)
-            if state != each.conversion:
-                state = await self._database.write(partial(_advance, each.topic.topic_id))
+        for situation in await self._database.snapshot(load_situations) if is_converting else ():
+            state = next_phase(situation)
+            if state != situation.conversion:
+                state = await self._database.write(partial(_advance, situation.topic.topic_id))
                 self._signal.changed(CLUSTER)
                 logger.info(
-                    "conversion_advanced", topic=each.topic.name, state=str(state or "ended")
+                    "conversion_advanced", topic=situation.topic.name, state=str(state or "ended")
                 )
             is_hurried |= state is not None and state.refuses_transactions
         if is_hurried:
@@ -101,6 +101,10 @@ async def _hand_over(changes: ClusterTransaction, sealed: TopicInfo) -> None:
     connection, key = changes.connection, to_uuid(sealed.topic_id)
     await connection.execute(_SEED, {"topic_id": key})
     await update_partitions(
-        connection, [((key, each.partition), homes.converted(each)) for each in sealed.partitions]
+        connection,
+        [
+            ((key, partition.partition), homes.converted(partition))
+            for partition in sealed.partitions
+        ],
     )
     await move_homes(changes)

@@ -42,7 +42,7 @@ SELECT topic_id, partition, :conversion, leader_epoch, :waits_for, :tiered_offse
 FROM topic_partition JOIN topic USING (topic_id)
 WHERE topic_id = :topic_id AND partition = :partition AND leader = :broker_id AND leader_epoch = :leader_epoch
   AND configs ->> '{CONVERSION}' = :conversion
-ON CONFLICT (topic_id, partition) DO UPDATE SET {", ".join(f"{each} = excluded.{each}" for each in _COLUMNS)},
+ON CONFLICT (topic_id, partition) DO UPDATE SET {", ".join(f"{column} = excluded.{column}" for column in _COLUMNS)},
   whole_log_epoch = CASE r.whole_log_epoch WHEN {_WAS_PARTIAL} THEN r.whole_log_epoch ELSE excluded.whole_log_epoch END,
   changed_ms = CASE WHEN (r.conversion, r.tiered_offset) = (excluded.conversion, excluded.tiered_offset)
     THEN r.changed_ms ELSE excluded.changed_ms END
@@ -64,8 +64,8 @@ class SqlConversionStore:
     async def report(
         self, broker_id: int, reports: Sequence[Report], logs: Mapping[LogKey, StoredLog]
     ) -> None:
-        ordered = sorted(reports, key=lambda each: each.key)
-        rows = [_row(each, logs.get(each.key)) | {"broker_id": broker_id} for each in ordered]
+        ordered = sorted(reports, key=lambda report: report.key)
+        rows = [_row(report, logs.get(report.key)) | {"broker_id": broker_id} for report in ordered]
         if rows:
             await self._database.write(lambda connection: connection.execute(_REPORT, rows))
 
@@ -84,20 +84,20 @@ async def load_situations(
         return []
     cluster = (await connection.execute(_CLUSTER)).one()._asdict()
     brokers = await load_brokers(connection)
-    reports = await _reports(connection, [to_uuid(each.topic_id) for each in topics])
+    reports = await _reports(connection, [to_uuid(topic.topic_id) for topic in topics])
     return [
         Situation(
-            topic=each,
+            topic=topic,
             conversion=conversion,
             brokers=brokers,
-            reports=reports[each.topic_id],
-            transactions=await _transactions(connection, each.topic_id)
+            reports=reports[topic.topic_id],
+            transactions=await _transactions(connection, topic.topic_id)
             if conversion.phase is Phase.DRAINING
             else 0,
             **cluster,
         )
-        for each in topics
-        if (conversion := conversion_of(each.configs))
+        for topic in topics
+        if (conversion := conversion_of(topic.configs))
     ]
 
 
@@ -119,7 +119,7 @@ async def _reports(
 
 async def _transactions(connection: AsyncConnection, topic_id: KafkaUuid) -> int:
     query = select(func.count()).where(
-        transaction_log.c.phase.in_([each.value for each in UNFINISHED]),
+        transaction_log.c.phase.in_([phase.value for phase in UNFINISHED]),
         transaction_log.c.partitions.contains([[str(topic_id)]]),
     )
     return await connection.scalar(query) or 0

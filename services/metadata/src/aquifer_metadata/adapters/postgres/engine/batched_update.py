@@ -31,12 +31,14 @@ def update_of_rows(
     `condition` is SQL that compares the rows `stored` and `given`. Returns the positions of the replaced rows, from 1.
     """
     equals = '"{0}" = given."{0}"'.format
-    changed = [each.name for each in table.c if not each.primary_key and each.name not in keep]
+    changed = [
+        column.name for column in table.c if not column.primary_key and column.name not in keep
+    ]
     return text(
         _UPDATE.format(
             table=table.name,
             assignments=", ".join(map(equals, changed)),
-            key=" AND ".join("stored." + equals(each.name) for each in table.primary_key),
+            key=" AND ".join("stored." + equals(column.name) for column in table.primary_key),
             condition=condition,
         )
     )
@@ -49,7 +51,7 @@ class BatchedUpdate:
         """`condition` is that of `update_of_rows`."""
         self._database = database
         self._client_texts = {
-            each.name: each.type for each in table.c if isinstance(each.type, ClientText)
+            column.name: column.type for column in table.c if isinstance(column.type, ClientText)
         }
         self._statement = update_of_rows(table, condition=condition)
         self._batcher: RequestBatcher[str, bool] = RequestBatcher(

@@ -58,8 +58,8 @@ class Commits:
     async def close(self) -> None:
         """Disconnects from abandoned commits; PostgreSQL completes them."""
         await asyncio.sleep(0)  # a task that is cancelled before it starts does not clean up
-        for each in self._abandoned:
-            each.cancel()
+        for task in self._abandoned:
+            task.cancel()
         if self._abandoned:
             await asyncio.wait(self._abandoned)
 

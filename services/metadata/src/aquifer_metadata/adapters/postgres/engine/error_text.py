@@ -31,5 +31,5 @@ def describe(error: BaseException | None) -> str:
     if state := getattr(error, "sqlstate", None):
         remedy = _BY_STATE.get(state)
     else:
-        remedy = next((each for text, each in _BY_LOGIN_TEXT.items() if text in message), None)
+        remedy = next((advice for text, advice in _BY_LOGIN_TEXT.items() if text in message), None)
     return message if remedy is None else f"{message}; {remedy}"

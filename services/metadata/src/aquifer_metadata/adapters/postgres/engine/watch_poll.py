@@ -77,16 +77,16 @@ class WatchPoll:
     async def _poll_once(self) -> None:
         watched = iter(list(self._watched.values()))
         while batch := list(islice(watched, _BATCH)):
-            for each, version in await self._moved(batch):
+            for watcher, version in await self._moved(batch):
                 # A change that was already notified is repeated at most once.
-                each.version = version
-                self._signal.wake(each.signal)
+                watcher.version = version
+                self._signal.wake(watcher.signal)
 
     async def _moved(self, batch: Sequence[_Watched]) -> list[tuple[_Watched, int]]:
         values = {
-            "topic_ids": [each.topic_id for each in batch],
-            "partitions": [each.partition for each in batch],
-            "versions": [each.version for each in batch],
+            "topic_ids": [watcher.topic_id for watcher in batch],
+            "partitions": [watcher.partition for watcher in batch],
+            "versions": [watcher.version for watcher in batch],
         }
 
         async def work(connection: AsyncConnection) -> list[tuple[_Watched, int]]:

@@ -92,7 +92,7 @@ class SqlJournalInspection:
             _STATES,
             topic_ids=[to_uuid(split_key(key)[0]) for key in ranges],
             partitions=[split_key(key)[1] for key in ranges],
-            epochs=[min(each)[0] for each in ranges.values()],
+            epochs=[min(epochs)[0] for epochs in ranges.values()],
         )
         # No checkpoint will save the recent entries of a log that is gone.
         return [
@@ -122,8 +122,8 @@ class SqlJournalInspection:
         after = {"partition": -1, "end_offset": -1}
         while page := await self._read(_CHUNKS, **topic, **after):
             for row in page:
-                batches = (each for each in split_entries(row.entries) if each[0] == Kind.BATCH)
-                last_offsets = {_file_of(each): _last_offset_of(each) for each in batches}
+                batches = (entry for entry in split_entries(row.entries) if entry[0] == Kind.BATCH)
+                last_offsets = {_file_of(batch): _last_offset_of(batch) for batch in batches}
                 yield row.partition, needed(row.partition, last_offsets)
             after = {"partition": page[-1].partition, "end_offset": page[-1].end_offset}
         for partition, last_offsets in recent.items():
@@ -136,7 +136,7 @@ class SqlJournalInspection:
             if entry[0] == Kind.BATCH
         }
         for row in await self._read(_NEWEST_CHUNKS):
-            batches = (each for each in split_entries(row.entries) if each[0] == Kind.BATCH)
+            batches = (entry for entry in split_entries(row.entries) if entry[0] == Kind.BATCH)
             files.update(map(_file_of, batches))
         return sorted(files, reverse=True)[:_SAMPLED_FILES]
 

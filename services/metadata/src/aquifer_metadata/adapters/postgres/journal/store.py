@@ -191,8 +191,8 @@ class SqlJournalStore:
     async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
         while rows := await self._rows(_ROUNDS, {"shard": shard, "after": after}):
             for row in rows:
-                for each in decode_rounds(row.data):
-                    yield each
+                for journal_round in decode_rounds(row.data):
+                    yield journal_round
             after = rows[-1].sequence
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
@@ -228,12 +228,12 @@ class SqlJournalStore:
                 raise _deposed(lease)
             if found.checkpoint_sequence < checkpoint.sequence:
                 for chunks in _in_statements(checkpoint.chunks):
-                    values = shard | _key_columns([each.key for each in chunks])
+                    values = shard | _key_columns([chunk.key for chunk in chunks])
                     values |= _columns(chunks, Chunk._fields[1:])
                     await _SAVE_CHUNKS.rows(connection, values)
                 for logs in _in_statements(checkpoint.logs):
-                    values = shard | _key_columns([each.key for each in logs])
-                    values |= _columns([each.bounds for each in logs], Bounds._fields)
+                    values = shard | _key_columns([log.key for log in logs])
+                    values |= _columns([log.bounds for log in logs], Bounds._fields)
                     values |= _columns(logs, ("end_offset", "producers"))
                     await _SAVE_LOGS.rows(connection, values)
                 trimmed = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
@@ -250,7 +250,7 @@ class SqlJournalStore:
             shards = await _shards(connection)
             if not shards.shards or await connection.scalar(text(f"SELECT {DELETION_SUSPENDED}")):
                 return None
-            floor = min(each.floor for each in shards.shards)
+            floor = min(shard.floor for shard in shards.shards)
             ranges = select(chunk.first_wal_epoch, chunk.last_wal_epoch).distinct()
             rows = await connection.execute(ranges.where(chunk.first_wal_epoch <= floor))
             used = frozenset((first, last) for first, last in rows)
@@ -291,8 +291,8 @@ def _shard(row: Sequence[Any]) -> ShardInfo:
 def _in_statements(items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Splits by the size of the last field, so that each part is stored within the statement timeout."""
     start = size_bytes = 0
-    for end, each in enumerate(items, 1):
-        size_bytes += 200 + len(each[-1])
+    for end, element in enumerate(items, 1):
+        size_bytes += 200 + len(element[-1])
         if size_bytes >= _STATEMENT_BYTES or end == len(items):
             yield items[start:end]
             start, size_bytes = end, 0
@@ -309,7 +309,7 @@ def _key(row: Row[Any]) -> LogKey:
 
 
 def _key_columns(keys: Collection[LogKey]) -> dict[str, Any]:
-    pairs = [split_key(each) for each in keys]
+    pairs = [split_key(key) for key in keys]
     return {
         "topic_id": [uuid.UUID(bytes=topic_id.raw) for topic_id, _ in pairs],
         "partition": [partition for _, partition in pairs],
@@ -317,4 +317,4 @@ def _key_columns(keys: Collection[LogKey]) -> dict[str, Any]:
 
 
 def _columns(values: Sequence[object], names: Sequence[str]) -> dict[str, Any]:
-    return {name: [getattr(each, name) for each in values] for name in names}
+    return {name: [getattr(value, name) for value in values] for name in names}

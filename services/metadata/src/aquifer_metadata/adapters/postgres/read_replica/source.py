@@ -111,8 +111,12 @@ class SqlReplicaSource:
 
 
 def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
-    used = [each for each in clusters if each.is_used]
-    found = [each for each in clusters if each.cluster_id == cluster_id] if cluster_id else used
+    used = [cluster for cluster in clusters if cluster.is_used]
+    found = (
+        [cluster for cluster in clusters if cluster.cluster_id == cluster_id]
+        if cluster_id
+        else used
+    )
     if len(found) == 1:
         return found[0]
     if not used:
@@ -123,8 +127,8 @@ def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
         else "several clusters use the source's metadata service"
     )
     known = ", ".join(
-        f"{each.cluster_id} ({'Apache Kafka' if each.is_kafka else 'broker nodes'})"
-        for each in used[:_SHOWN_CLUSTERS]
+        f"{cluster.cluster_id} ({'Apache Kafka' if cluster.is_kafka else 'broker nodes'})"
+        for cluster in used[:_SHOWN_CLUSTERS]
     )
     raise InvalidConfigurationError(f"{problem}; name one of {known}")
 

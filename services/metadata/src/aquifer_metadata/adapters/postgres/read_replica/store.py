@@ -85,7 +85,7 @@ class SqlReplicaStore:
                     f"this metadata service is not that of a read replica; {_OWN_DATABASE}"
                 )
             live = await load_brokers(connection, broker.c.alive)
-            if live and broker_epoch == max(each.broker_epoch for each in live):
+            if live and broker_epoch == max(broker.broker_epoch for broker in live):
                 await _remove(changes, removed)
                 await _add(changes, topics, live, source)
             await _raise_epochs(changes, floors)
@@ -123,26 +123,31 @@ async def _add(
     if not topics:
         return
     connection, leader = changes.connection, topic_partition.c.leader
-    wanted = {each.topic_id: each for each in topics}
+    wanted = {topic.topic_id: topic for topic in topics}
     known = await load_topics(connection, has_id_of(topic.c.topic_id, map(to_uuid, wanted)))
-    present = {each.topic_id: each.partitions for each in known}
+    present = {topic.topic_id: topic.partitions for topic in known}
     counts = await connection.execute(select(leader, func.count()).group_by(leader))
     load: Counter[int] = Counter(dict(counts.all()))
     new, grown = [], []
-    for each in wanted.values():
-        before = present.get(each.topic_id, ())
-        numbers = range(len(before), each.partitions)
+    for source_topic in wanted.values():
+        before = present.get(source_topic.topic_id, ())
+        numbers = range(len(before), source_topic.partitions)
         # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
-        epoch = each.leader_epoch + changes.version
+        epoch = source_topic.leader_epoch + changes.version
         made = homes.created(numbers, brokers, present=before, load=load)
         made = tuple(replace(info, leader_epoch=epoch) for info in made)
         load.update(info.leader for info in made)
         if before:
-            grown += [(to_uuid(each.topic_id), info) for info in made]
+            grown += [(to_uuid(source_topic.topic_id), info) for info in made]
         else:
             configs = {READ_REPLICA_OF: source}
             new.append(
-                TopicInfo(topic_id=each.topic_id, name=each.name, partitions=made, configs=configs)
+                TopicInfo(
+                    topic_id=source_topic.topic_id,
+                    name=source_topic.name,
+                    partitions=made,
+                    configs=configs,
+                )
             )
     await insert_topics(changes, new)
     if grown:
@@ -153,8 +158,8 @@ async def _add(
 async def _raise_epochs(changes: ClusterTransaction, floors: Sequence[EpochFloor]) -> None:
     if floors:
         values = {
-            "topic_ids": [to_uuid(each.topic_id) for each in floors],
-            "partitions": [each.partition for each in floors],
-            "epochs": [each.leader_epoch for each in floors],
+            "topic_ids": [to_uuid(floor.topic_id) for floor in floors],
+            "partitions": [floor.partition for floor in floors],
+            "epochs": [floor.leader_epoch for floor in floors],
         }
         changes.topic_ids.update(await changes.connection.scalars(_RAISE_EPOCHS, values))

@@ -100,15 +100,15 @@ class SqlAuditStore:
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
     ) -> None:
         key = to_uuid(topic_id)
-        for each in (*lost, *found):
-            if each.partition < 0 or not 0 <= each.start_offset < each.end_offset:
+        for gap in (*lost, *found):
+            if gap.partition < 0 or not 0 <= gap.start_offset < gap.end_offset:
                 raise InvalidRequestError(
-                    f"no topic has offsets {offsets_text(each.offsets)} in partition {each.partition}"
+                    f"no topic has offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
                 )
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
-            reported = [each._replace(accepted=False) for each in lost]
+            reported = [gap._replace(accepted=False) for gap in lost]
             await record_gaps(connection, key, reported, found)
             if await load_topics(connection, topic.c.topic_id == key):
                 changes.topic_ids.add(key)
@@ -157,15 +157,15 @@ class SqlAuditStore:
                 raise RemoteResourceNotFoundError(
                     f"no topic has the id {topic_id}", reason=ErrorReason.TOPIC_NOT_FOUND
                 )
-            for each in gaps:
+            for gap in gaps:
                 if not (
-                    0 <= each.start_offset < each.end_offset and found[0].partition(each.partition)
+                    0 <= gap.start_offset < gap.end_offset and found[0].partition(gap.partition)
                 ):
                     raise InvalidRequestError(
-                        f"{found[0].name} has no offsets {offsets_text(each.offsets)} in partition {each.partition}"
+                        f"{found[0].name} has no offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
                     )
             await connection.execute(_FORGET)
-            await record_gaps(connection, key, [each._replace(accepted=True) for each in gaps])
+            await record_gaps(connection, key, [gap._replace(accepted=True) for gap in gaps])
             await log_bounds.accept_losses(connection, key, moved_partitions)
             changes.topic_ids.add(key)
             await changes.finish()
@@ -178,24 +178,25 @@ async def record_gaps(
     connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap], found: Sequence[Gap] = ()
 ) -> None:
     """Merges gaps with a topic's recorded ones, and takes out the `found` offsets. Those that were accepted stay so. Idempotent."""
-    if not (numbers := {each.partition for each in (*gaps, *found)}):
+    if not (numbers := {gap.partition for gap in (*gaps, *found)}):
         return
     taken = delete(offset_gap).where(
         offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(numbers)
     )
     known = [Gap(*row[1:]) for row in await connection.execute(taken.returning(offset_gap))]
     ranges = defaultdict(list)
-    for each in (*known, *gaps):
-        ranges[each.partition, each.accepted].append(each.offsets)
+    for gap in (*known, *gaps):
+        ranges[gap.partition, gap.accepted].append(gap.offsets)
     result = []
     for number in numbers:
         accepted = merged(ranges[number, True])
-        result += [Gap(number, each.start, each.stop, accepted=True) for each in accepted]
-        settled = [*accepted, *(each.offsets for each in found if each.partition == number)]
+        result += [Gap(number, offsets.start, offsets.stop, accepted=True) for offsets in accepted]
+        settled = [*accepted, *(gap.offsets for gap in found if gap.partition == number)]
         result += [
-            Gap(number, each.start, each.stop) for each in without(ranges[number, False], settled)
+            Gap(number, offsets.start, offsets.stop)
+            for offsets in without(ranges[number, False], settled)
         ]
     if result:
         await connection.execute(
-            insert(offset_gap), [each._asdict() | {"topic_id": topic_id} for each in result]
+            insert(offset_gap), [gap._asdict() | {"topic_id": topic_id} for gap in result]
         )

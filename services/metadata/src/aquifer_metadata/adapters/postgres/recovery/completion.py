@@ -97,8 +97,8 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         LogReport(
             broker_id=row.broker_id,
             cluster_id=changes.cluster_id,
-            logs=[LocalLog(**each) for each in row.logs],
-            strays=[LocalLog(**each) for each in row.strays],
+            logs=[LocalLog(**log) for log in row.logs],
+            strays=[LocalLog(**stray) for stray in row.strays],
         )
         for row in await connection.execute(select(recovery_report))
     ]
@@ -116,31 +116,35 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     evidence = select_topics(restored, reports, remote, excluded, unproven, journal=journal)
     if not reports:
         # Other topics need a broker for their replicas. Their segments stay recorded.
-        evidence = [each for each in evidence if each.restored or each.is_coordinated]
+        evidence = [
+            candidate for candidate in evidence if candidate.restored or candidate.is_coordinated
+        ]
     await _keep_adopted_strays(connection, evidence, reports)
-    topics = recovered_topics(evidence, sorted(each.broker_id for each in reports))
+    topics = recovered_topics(evidence, sorted(report.broker_id for report in reports))
     await replace_topics(connection, topics)
     await forget_other_bounds(connection)
-    changes.topic_ids.update(to_uuid(each.topic_id) for each in topics)
-    replaced = [each for each in restored if to_uuid(each.topic_id) not in changes.topic_ids]
+    changes.topic_ids.update(to_uuid(topic.topic_id) for topic in topics)
+    replaced = [
+        candidate for candidate in restored if to_uuid(candidate.topic_id) not in changes.topic_ids
+    ]
     if replaced:
-        changes.deleted_topic_ids.update(to_uuid(each.topic_id) for each in replaced)
-        await connection.execute(_DELETE_OFFSETS, {"names": [each.name for each in replaced]})
+        changes.deleted_topic_ids.update(to_uuid(topic.topic_id) for topic in replaced)
+        await connection.execute(_DELETE_OFFSETS, {"names": [topic.name for topic in replaced]})
     await _align_logs(connection, evidence, topics)
-    superseded = {to_uuid(each.topic_id) for each in journal} - changes.topic_ids
+    superseded = {to_uuid(journaled.topic_id) for journaled in journal} - changes.topic_ids
     state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
     await _align_offsets(connection, evidence, topics)
-    for each in evidence:
-        if each.has_needless_copies:
-            copied_ms = max(part.copied_ms for part in each.remote.values())
-            await give_up(connection, to_uuid(each.topic_id), each.name, copied_ms)
+    for candidate in evidence:
+        if candidate.has_needless_copies:
+            copied_ms = max(part.copied_ms for part in candidate.remote.values())
+            await give_up(connection, to_uuid(candidate.topic_id), candidate.name, copied_ms)
     await changes.finish()
 
 
 async def adopted_strays(connection: AsyncConnection) -> list[LocalLog]:
     """The stray logs from which the completed recovery continues."""
     rows = await connection.scalars(select(recovery_report.c.strays))
-    return [LocalLog(**each) for strays in rows for each in strays]
+    return [LocalLog(**stray) for strays in rows for stray in strays]
 
 
 async def _keep_adopted_strays(
@@ -163,10 +167,10 @@ async def _align_logs(
 ) -> None:
     """Exactly the partitions of coordinated topics have a log, including those that the bucket says nothing of."""
     partitions = [
-        (to_uuid(topic.topic_id), each.partition)
+        (to_uuid(topic.topic_id), partition.partition)
         for found, topic in zip(evidence, topics, strict=True)
         if found.is_coordinated
-        for each in topic.partitions
+        for partition in topic.partitions
     ]
     await keep_only_logs_of(connection, {topic_id for topic_id, _ in partitions})
     await start_logs(connection, partitions)
@@ -185,7 +189,7 @@ async def _align_offsets(
             elif number not in found.local:
                 lost.append(key)
             elif number in found.remote:
-                local_start = max(each.start_offset for each in found.local[number].values())
+                local_start = max(log.start_offset for log in found.local[number].values())
                 tiered.append(key | {"local_start": local_start})
     if lost:
         await connection.execute(_REWIND_OFFSETS, lost)

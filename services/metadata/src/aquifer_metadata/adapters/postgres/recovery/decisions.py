@@ -30,8 +30,8 @@ from aquifer_metadata.adapters.postgres.tables import transaction_log
 
 _COLUMNS: Final = transaction_log.c
 _ID_PREFIX: Final = "aquifer-recovered-"
-_IS_PREPARED: Final = _COLUMNS.phase.in_([each.value for each in PREPARED])
-_IS_RECOVERED: Final = _COLUMNS.phase.in_([each.value for each in COMPLETED.values()]) & (
+_IS_PREPARED: Final = _COLUMNS.phase.in_([phase.value for phase in PREPARED])
+_IS_RECOVERED: Final = _COLUMNS.phase.in_([phase.value for phase in COMPLETED.values()]) & (
     _COLUMNS.partitions != []
 )
 _NAME: Final = func.concat(_COLUMNS.marker_producer, _COLUMNS.started_ms)
@@ -118,23 +118,23 @@ async def replace_transactions(
     await connection.execute(delete(transaction_log))
     now_s = await connection.scalar(select(func.extract("epoch", func.now())))
     rows = {}
-    for each in decisions:
-        producer = ProducerIdentity(each.producer_id, each.producer_epoch)
+    for decision in decisions:
+        producer = ProducerIdentity(decision.producer_id, decision.producer_epoch)
         state = Transaction(
-            transactional_id=f"{_ID_PREFIX}{each.producer_id}-{each.coordinator_epoch}",
+            transactional_id=f"{_ID_PREFIX}{decision.producer_id}-{decision.coordinator_epoch}",
             producer=producer,
             previous_producer=producer,
             marker_producer=producer,
             timeout_ms=0,
             phase=TransactionPhase.COMPLETE_COMMIT
-            if each.committed
+            if decision.committed
             else TransactionPhase.COMPLETE_ABORT,
             updated_ms=int(now_s or 0) * 1000,
-            coordinator_epoch=each.coordinator_epoch,
+            coordinator_epoch=decision.coordinator_epoch,
             version=1,
-            last_ended=bytes.fromhex(each.last_ended),
+            last_ended=bytes.fromhex(decision.last_ended),
         )
-        if led := [partition for partition in each.partitions if partition[0] not in journaled]:
+        if led := [partition for partition in decision.partitions if partition[0] not in journaled]:
             rows[state.transactional_id] = transaction_values(state) | {"partitions": led}
     if rows:
         await connection.execute(insert(transaction_log), list(rows.values()))

@@ -23,7 +23,7 @@ async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifes
     that change, which it then gets instead.
     """
     for topic in manifest.topics:
-        given_up_ms = max((each.given_up_ms for each in topic.partitions), default=0)
+        given_up_ms = max((partition.given_up_ms for partition in topic.partitions), default=0)
         if not given_up_ms or is_true(topic.configs, REMOTE_STORAGE_ENABLE):
             continue
         copied_ms = await connection.scalar(_LAST_COPY, {"topic_id": topic.topic_id})

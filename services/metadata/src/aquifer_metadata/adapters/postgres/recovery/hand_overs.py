@@ -19,13 +19,13 @@ def apply_hand_overs(
     Returns:
         The logs whose bounds the manifest may lack. Some can be of topics or partitions that it lacks too.
     """
-    topics = {each.topic_id: each for each in manifest.topics}
+    topics = {topic.topic_id: topic for topic in manifest.topics}
     needed = []
-    for each in sorted(hand_overs, key=attrgetter("version")):
-        topic = topics.get(to_uuid(each.topic_id))
-        is_newer = each.version > manifest.version
+    for hand_over in sorted(hand_overs, key=attrgetter("version")):
+        topic = topics.get(to_uuid(hand_over.topic_id))
+        is_newer = hand_over.version > manifest.version
         if topic is not None and is_newer:
-            topic.configs = dict(each.configs)
+            topic.configs = dict(hand_over.configs)
         if is_newer or (topic is not None and conversion_of(topic.configs)):
-            needed.append(each)
+            needed.append(hand_over)
     return latest_logs(needed)

@@ -51,9 +51,9 @@ def known_logs(
 ) -> list[KnownLog]:
     """The coordinated partitions to restore. Their offsets are the stored manifest's: the database may hold an earlier attempt."""
     written = {
-        (topic.topic_id, each.partition): each
+        (topic.topic_id, partition.partition): partition
         for topic in (stored.topics if stored else ())
-        for each in topic.partitions
+        for partition in topic.partitions
     }
     decided, accepted = defaultdict(list), defaultdict(list)
     for one in decisions:
@@ -64,10 +64,10 @@ def known_logs(
             accepted[key, gap.partition].append(gap._asdict())
     logs = []
     for topic in newest.topics:
-        for each in topic.partitions if is_coordinated(topic.configs) else ():
-            old = written.get((topic.topic_id, each.partition))
+        for partition in topic.partitions if is_coordinated(topic.configs) else ():
+            old = written.get((topic.topic_id, partition.partition))
             starts = (
-                each.log_start_offset,
+                partition.log_start_offset,
                 old and old.log_start_offset,
                 old and old.journal_start_offset,
             )
@@ -75,13 +75,13 @@ def known_logs(
             logs.append(
                 KnownLog(
                     topic_id=topic_id,
-                    partition=each.partition,
-                    leader_epoch=each.leader_epoch,
+                    partition=partition.partition,
+                    leader_epoch=partition.leader_epoch,
                     log_start_offset=max(start or 0 for start in starts),
                     end_offset=old.end_offset if old else 0,
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
-                    accepted_gaps=accepted[topic.topic_id, each.partition],
-                    decisions=decided[topic_id, each.partition],
+                    accepted_gaps=accepted[topic.topic_id, partition.partition],
+                    decisions=decided[topic_id, partition.partition],
                     is_compacted=is_compacted_remotely(topic.configs),
                 )
             )
@@ -109,7 +109,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
         if shard is not None and part.head is not None and shard.head_hash == part.head.hash:
             return False
         raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
-    if any(each.last_wal_epoch != part.wal_epoch for each in part.chunks):
+    if any(chunk.last_wal_epoch != part.wal_epoch for chunk in part.chunks):
         raise InvalidRequestError("every chunk must end in the WAL epoch of its request")
     cluster = tables.cluster.c
     await connection.execute(
@@ -118,7 +118,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
             wal_floor=func.greatest(cluster.wal_floor, part.wal_epoch - 1),
         )
     )
-    chunks = [_row(each._asdict()) for each in part.chunks]
+    chunks = [_row(chunk._asdict()) for chunk in part.chunks]
     await _upsert(connection, tables.coordinated_chunk, chunks)
     await _store_logs(connection, part)
     if part.head is None:

@@ -89,28 +89,30 @@ async def restore(
     gaps = _gaps(stored, current)
     decisions = [*current.decisions, *(stored.decisions if stored else ())]
     unknown = stored is None and not current.topics
-    kept = {each.topic_id for each in newest.topics}
-    dropped = [each for each in current.topics if each.topic_id not in kept]
-    excluded = [*newest.excluded_topic_ids, *(each.topic_id for each in dropped)]
-    copiers = [each for each in options.segment_brokers if each < stateless.FIRST_ID]
+    kept = {topic.topic_id for topic in newest.topics}
+    dropped = [topic for topic in current.topics if topic.topic_id not in kept]
+    excluded = [*newest.excluded_topic_ids, *(topic.topic_id for topic in dropped)]
+    copiers = [broker_id for broker_id in options.segment_brokers if broker_id < stateless.FIRST_ID]
     # Nothing else remembers a broker without replicas that an unfinished recovery awaits.
-    awaited = [each for each in state.awaited_brokers if 0 <= each < stateless.FIRST_ID]
+    awaited = [
+        broker_id for broker_id in state.awaited_brokers if 0 <= broker_id < stateless.FIRST_ID
+    ]
     known_brokers = [*newest.brokers, *awaited] or (stored.brokers if stored else copiers)
     result = RestoreResult(
         cluster_id=options.default_cluster_id if unknown else newest.cluster_id,
         source="logs" if unknown else "database" if newest is current else "manifest",
         brokers=sorted(set(options.brokers or known_brokers)),
-        topics=[each.name for each in newest.topics],
-        topic_ids=[str(from_uuid(each.topic_id)) for each in newest.topics],
-        dropped_topics=[each.name for each in dropped],
+        topics=[topic.name for topic in newest.topics],
+        topic_ids=[str(from_uuid(topic.topic_id)) for topic in newest.topics],
+        dropped_topics=[topic.name for topic in dropped],
         group_offsets=len(newest.group_offsets),
         retention_ms={
-            str(from_uuid(each.topic_id)): int(each.configs["retention.ms"])
-            for each in newest.topics
-            if "retention.ms" in each.configs
+            str(from_uuid(topic.topic_id)): int(topic.configs["retention.ms"])
+            for topic in newest.topics
+            if "retention.ms" in topic.configs
         },
         known_logs=known_logs(newest, stored, gaps, decisions),
-        excluded_topic_ids=[str(from_uuid(each)) for each in excluded],
+        excluded_topic_ids=[str(from_uuid(topic_id)) for topic_id in excluded],
     )
     if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
@@ -122,7 +124,7 @@ async def restore(
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
     await connection.execute(delete(tables.partition_bounds))
-    if bounds := [each.model_dump() for each in newest.bounds]:
+    if bounds := [bound.model_dump() for bound in newest.bounds]:
         await connection.execute(insert(tables.partition_bounds), bounds)
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
@@ -141,8 +143,8 @@ async def restore(
     await advance_quotas(connection)
     known_version = max(
         options.owner_version,
-        *(each.version for each in (current, newest)),
-        *(each.next_producer_id - _PRODUCER_ID_LEAD for each in (current, newest)),
+        *(source.version for source in (current, newest)),
+        *(source.next_producer_id - _PRODUCER_ID_LEAD for source in (current, newest)),
     )
     await connection.execute(
         _RAISE_COUNTERS,
@@ -153,7 +155,7 @@ async def restore(
     )
     for table in (tables.broker, tables.cluster_change, tables.recovery_report):
         await connection.execute(delete(table))
-    await replace_transactions(connection, decisions, {each.topic_id for each in result.known_logs})
+    await replace_transactions(connection, decisions, {log.topic_id for log in result.known_logs})
     await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
@@ -182,20 +184,20 @@ async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo
         return
     rows = [
         {
-            "topic_id": to_uuid(each.topic_id),
-            "name": each.name,
-            "collision_name": collision_name(each.name),
-            "configs": dict(each.configs),
+            "topic_id": to_uuid(topic.topic_id),
+            "name": topic.name,
+            "collision_name": collision_name(topic.name),
+            "configs": dict(topic.configs),
         }
-        for each in topics
+        for topic in topics
     ]
     await connection.execute(insert(tables.topic), rows)
     await connection.execute(
         insert(tables.topic_partition),
         [
-            partition_values(to_uuid(each.topic_id), partition)
-            for each in topics
-            for partition in each.partitions
+            partition_values(to_uuid(topic.topic_id), partition)
+            for topic in topics
+            for partition in topic.partitions
         ],
     )
 
@@ -216,11 +218,11 @@ def _source(
 def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
     """Those that an earlier attempt has reported are left out, because their objects may be back."""
     gaps = defaultdict(list)
-    for each in (
+    for recorded in (
         *(stored.gaps if stored else ()),
-        *(each for each in current.gaps if each.accepted),
+        *(gap for gap in current.gaps if gap.accepted),
     ):
-        gaps[each.topic_id].append(each.gap)
+        gaps[recorded.topic_id].append(recorded.gap)
     return gaps
 
 
@@ -266,8 +268,8 @@ async def _restore_topics(
             name=topic.name,
             configs=_restored_configs(topic.configs),
             partitions=tuple(
-                PartitionInfo(isr=(), leader=NO_LEADER, **each.model_dump(exclude=_OFFSETS))
-                for each in topic.partitions
+                PartitionInfo(isr=(), leader=NO_LEADER, **partition.model_dump(exclude=_OFFSETS))
+                for partition in topic.partitions
             ),
         )
         for topic in manifest.topics
@@ -275,18 +277,18 @@ async def _restore_topics(
     await replace_topics(connection, topics)
     # Without a recorded start, a leader takes its first remote segment for it, and the loss of an earlier one goes unnoticed.
     # With the metadata topic, the database has never known the starts.
-    unrecorded_start = None if any(STATE_CONFIG in each.configs for each in topics) else 0
+    unrecorded_start = None if any(STATE_CONFIG in topic.configs for topic in topics) else 0
     tiered = [
         {
             "topic_id": topic.topic_id,
             "topic": topic.name,
-            "partition": each.partition,
-            "log_start_offset": each.log_start_offset,
+            "partition": partition.partition,
+            "log_start_offset": partition.log_start_offset,
             "unrecorded_start": unrecorded_start,
         }
         for topic in manifest.topics
         if topic.configs.get("remote.storage.enable", "").lower() == "true"
-        for each in topic.partitions
+        for partition in topic.partitions
     ]
     tiered += [
         {

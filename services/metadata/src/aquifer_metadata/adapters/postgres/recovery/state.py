@@ -38,7 +38,7 @@ class RecoveryState:
 
 async def load_state(connection: AsyncConnection) -> RecoveryState:
     """Reads the state."""
-    query = select(*(cluster_recovery.c[each.name] for each in fields(RecoveryState)))
+    query = select(*(cluster_recovery.c[field.name] for field in fields(RecoveryState)))
     row = (await connection.execute(query)).one_or_none()
     return RecoveryState() if row is None else RecoveryState(**row._asdict())
 

@@ -121,7 +121,7 @@ class SqlRecoveryStore:
             state.manifest_sequence,
             await asyncio.to_thread(manifest.encode, found),
             journal_sequence,
-            0 if any(is_sealed(each.configs) for each in found.topics) else found.version,
+            0 if any(is_sealed(topic.configs) for topic in found.topics) else found.version,
         )
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
@@ -197,8 +197,8 @@ class SqlRecoveryStore:
                     " partitions per topic; move it out of log.dirs"
                 )
         values = {
-            "logs": [asdict(each) for each in report.logs],
-            "strays": [asdict(each) for each in report.strays],
+            "logs": [asdict(log) for log in report.logs],
+            "strays": [asdict(stray) for stray in report.strays],
         }
         await connection.execute(
             insert(recovery_report)
@@ -209,7 +209,9 @@ class SqlRecoveryStore:
 
 
 async def _arrived(changes: ClusterTransaction, state: RecoveryState, awaited: int) -> None:
-    state.awaited_brokers = [each for each in state.awaited_brokers if each != awaited]
+    state.awaited_brokers = [
+        awaited_broker for awaited_broker in state.awaited_brokers if awaited_broker != awaited
+    ]
     if not state.awaited_brokers:
         await complete(changes, state)
     await save_state(changes.connection, state)

@@ -147,7 +147,7 @@ class FastPath:
         return False
 
     async def _run(self, writes: Sequence[_Write]) -> list[bool]:
-        values = statement_values([each.values for each in writes])
+        values = statement_values([write.values for write in writes])
 
         async def work(connection: AsyncConnection) -> set[int]:
             try:
@@ -160,8 +160,8 @@ class FastPath:
             applied = await self._database.write_once(work)
         except asyncio.CancelledError:
             # The statement runs on, and the batcher repeats the writes of the other callers.
-            for each in writes:
-                each.may_have_applied = True
+            for write in writes:
+                write.may_have_applied = True
             raise
         return [number in applied for number in range(len(writes))]
 

@@ -99,8 +99,8 @@ class SqlKafkaClusters:
             "topic_ids": list(map(to_uuid, topic_ids)),
             "report": report,
         }
-        rows = {(each.topic_id, each.partition): each for each in led}.values()
-        encoded = json.dumps([(to_uuid(each.topic_id).hex, *each[1:]) for each in rows])
+        rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
+        encoded = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in rows])
 
         async def work(connection: AsyncConnection) -> None:
             await connection.execute(_REPORT, values)

@@ -45,7 +45,9 @@ class SqlSegmentOwnership:
     async def refresh(self) -> str | None:
         """Read the state of the topic in use, if any."""
         started_s = time.monotonic()
-        state: str | None = await self._database.read(lambda each: each.scalar(STATE_IN_USE))
+        state: str | None = await self._database.read(
+            lambda connection: connection.scalar(STATE_IN_USE)
+        )
         if state is not None:
             self.invalidate()
         elif started_s > self._invalidated_s:
@@ -60,7 +62,7 @@ class SqlSegmentOwnership:
             return
 
         async def is_ours(connection: AsyncConnection) -> bool:
-            ids = [partition_key(each).topic_id for each in partitions]
+            ids = [partition_key(partition).topic_id for partition in partitions]
             return bool(await connection.scalar(_IS_OURS, {"ids": ids}))
 
         if await self._database.read(is_ours):

@@ -82,7 +82,9 @@ class SqlReplacements:
     async def replacement_obstacle(
         self, topic_id_partition: TopicIdPartition, *, compacts: bool
     ) -> str:
-        return await self._database.read(lambda each: _obstacle(each, topic_id_partition, compacts))
+        return await self._database.read(
+            lambda connection: _obstacle(connection, topic_id_partition, compacts)
+        )
 
     async def begin_replacement(self, replacement: Replacement) -> int:
         output, origin = replacement.output, self._origin(replacement, "rewrite started")

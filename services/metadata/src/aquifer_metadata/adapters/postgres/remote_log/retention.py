@@ -232,7 +232,7 @@ def plan_values(
         "cut_off_ms": now_ms - policy.retention_ms if policy.retention_ms >= 0 else -1,
         "retention_bytes": policy.retention_bytes,
         "local_only_bytes": policy.local_only_bytes,
-        "in_progress": [uuid.UUID(bytes=each.raw) for each in policy.in_progress],
+        "in_progress": [uuid.UUID(bytes=segment_id.raw) for segment_id in policy.in_progress],
         "copy_abandoned_after_ms": policy.copy_abandoned_after_ms,
         "now_ms": now_ms,
         "page_size": sizes.whole,

@@ -109,4 +109,6 @@ def gone_segment_row(gone: Mapping[str, Any], changing: Mapping[str, Any]) -> di
 
 def _rewrite_json(rewrite: SegmentRewrite) -> str:
     """Replicas of an earlier release fail on a field that they do not know."""
-    return json.dumps({key: each for key, each in asdict(rewrite).items() if key != "erased_after"})
+    return json.dumps(
+        {key: value for key, value in asdict(rewrite).items() if key != "erased_after"}
+    )

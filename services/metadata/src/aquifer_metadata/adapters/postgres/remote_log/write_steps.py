@@ -92,23 +92,23 @@ async def retire_replaced(
     """If a rewritten segment has just been finished, by a manager or a rebuild, starts the deletion of those that it replaces."""
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
-    for each in await find_overlapping(connection, segment):
-        if each.segment_id.id in outdated_segments([segment, each]):
+    for other in await find_overlapping(connection, segment):
+        if other.segment_id.id in outdated_segments([segment, other]):
             after = replace(
-                each,
+                other,
                 state=_State.DELETE_SEGMENT_STARTED,
                 broker_id=REPLACED_BROKER_ID,
                 event_timestamp_ms=origin["now_ms"],
             )
             # A watch needs a version for each event.
-            version = (await take_partition(connection, each.topic_id_partition, None))["version"]
+            version = (await take_partition(connection, other.topic_id_partition, None))["version"]
             values = {
                 **segment_values(after),
                 **origin,
                 "reason": f"{REPLACED} by {segment.segment_id.id}",
-                "from_state": int(each.state),
+                "from_state": int(other.state),
                 "version": version,
                 "keep_ms": keep_ms,
             }
-            await apply_update(connection, each.state, after.state, values)
+            await apply_update(connection, other.state, after.state, values)
             await connection.execute(statements.KEEP, values)

@@ -79,7 +79,7 @@ async def append_finished(
     """See `RecordRestoredSegments`. Returns whether they were recorded. There is at least one."""
     where = segments[0].topic_id_partition
     key = partition_key(where).values
-    ids = {segment_uuid(each.segment_id) for each in segments}
+    ids = {segment_uuid(segment.segment_id) for segment in segments}
     if len(ids) < len(segments) or any(
         two.topic_id_partition != where or two.start_offset <= one.end_offset
         for one, two in pairwise(segments)
@@ -92,12 +92,12 @@ async def append_finished(
     if partition["delete_state"] is not None or not await connection.scalar(_IS_NEW, values):
         return False
     rows = [
-        add_values(each)
+        add_values(segment)
         | {
             "version": partition["version"] + 2 * number + 1,
-            "rewrite": segment_values(each)["rewrite"],
+            "rewrite": segment_values(segment)["rewrite"],
         }
-        for number, each in enumerate(segments)
+        for number, segment in enumerate(segments)
     ]
     values = key | {"segments": json.dumps(rows), "now_ms": now_ms, "trace_id": trace_id}
     await connection.execute(_APPEND, values)

@@ -109,9 +109,9 @@ class SqlWalCatalog:
             name=str(file.id),
             size_bytes=file.size_bytes,
             created_ms=file.created_ms,
-            topic_ids=[to_uuid(each.topic_id) for each in file.partitions],
-            partitions=[each.partition for each in file.partitions],
-            topics=[each.topic for each in file.partitions],
+            topic_ids=[to_uuid(partition.topic_id) for partition in file.partitions],
+            partitions=[partition.partition for partition in file.partitions],
+            topics=[partition.topic for partition in file.partitions],
         )
 
     async def summary(self) -> WalSummary:
