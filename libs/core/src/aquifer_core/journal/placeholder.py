@@ -17,6 +17,7 @@ from aquifer_core.formats.batches.batch_layout import (
     MAGIC,
     TIMESTAMP_TYPE_MASK,
     TRANSACTIONAL_MASK,
+    Field,
     TimestampType,
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
@@ -97,7 +98,7 @@ def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> b
     offset, length, leader_epoch, magic, crc, attributes = header[:6]
     checked = _CHECKED.pack(
         attributes & ~CODEC_MASK | PLACEHOLDER_MASK,
-        *header[6:12],
+        *header[Field.LAST_OFFSET_DELTA : Field.RECORD_COUNT],
         1,
         _PREFIX,
         *file,

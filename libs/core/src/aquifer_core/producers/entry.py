@@ -4,7 +4,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
+from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.log_dir.producer_snapshot import (
     ProducerFields,
@@ -79,9 +79,10 @@ class ProducerEntry:
         header = batch.header
         return (
             bool(self.batches)
-            and self.batches[-1].last_sequence + 1 == header[11]
-            and self.epoch == header[10]
-            and bool(header[5] & TRANSACTIONAL_MASK) is (self.txn_first_offset is not None)
+            and self.batches[-1].last_sequence + 1 == header[Field.BASE_SEQUENCE]
+            and self.epoch == header[Field.PRODUCER_EPOCH]
+            and bool(header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK)
+            is (self.txn_first_offset is not None)
         )
 
     def to_snapshot(self) -> StoredProducer:

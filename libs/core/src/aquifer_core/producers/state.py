@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
-from aquifer_core.formats.batches.batch_layout import CONTROL_MASK, TRANSACTIONAL_MASK
+from aquifer_core.formats.batches.batch_layout import CONTROL_MASK, TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -114,7 +114,7 @@ class ProducerState:
         """Applies an appended batch; returns the transaction that it completes, if any."""
         first_offset, last_offset, _, timestamp_ms = appended
         self.map_end_offset = last_offset + 1
-        attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[5:]
+        attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[Field.ATTRIBUTES :]
         if producer_id < 0:
             return None
         if marker is None and not attributes & CONTROL_MASK:

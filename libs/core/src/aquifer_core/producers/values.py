@@ -3,6 +3,7 @@
 from enum import IntEnum
 from typing import NamedTuple
 
+from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, RecordBatch
 
 
@@ -26,4 +27,9 @@ class AppendedBatch(NamedTuple):
     def of(cls, batch: RecordBatch) -> "AppendedBatch":
         """Describe a batch that has its final offsets."""
         header = batch.header
-        return cls(header[0], header[0] + header[6], LOG_OVERHEAD_BYTES + header[1], header[8])
+        return cls(
+            header[Field.BASE_OFFSET],
+            header[Field.BASE_OFFSET] + header[Field.LAST_OFFSET_DELTA],
+            LOG_OVERHEAD_BYTES + header[Field.LENGTH],
+            header[Field.MAX_TIMESTAMP],
+        )

@@ -21,6 +21,7 @@ __all__ = [
     "TIMESTAMP_TYPE_MASK",
     "TRANSACTIONAL_MASK",
     "CompressionCodec",
+    "Field",
     "TimestampType",
 ]
 
@@ -45,6 +46,24 @@ TIMESTAMP_TYPE_MASK: Final = 0x08
 TRANSACTIONAL_MASK: Final = 0x10
 CONTROL_MASK: Final = 0x20
 DELETE_HORIZON_MASK: Final = 0x40
+
+
+class Field:
+    """Indexes into an unpacked `BATCH_HEADER`. They are plain integers, which index faster than an enum."""
+
+    BASE_OFFSET: Final = 0
+    LENGTH: Final = 1
+    LEADER_EPOCH: Final = 2
+    MAGIC: Final = 3
+    CRC: Final = 4
+    ATTRIBUTES: Final = 5
+    LAST_OFFSET_DELTA: Final = 6
+    BASE_TIMESTAMP: Final = 7
+    MAX_TIMESTAMP: Final = 8
+    PRODUCER_ID: Final = 9
+    PRODUCER_EPOCH: Final = 10
+    BASE_SEQUENCE: Final = 11
+    RECORD_COUNT: Final = 12
 
 
 class CompressionCodec(IntEnum):

@@ -22,6 +22,7 @@ from aquifer_core.formats.batches.batch_layout import (
     TIMESTAMP_TYPE_MASK,
     TRANSACTIONAL_MASK,
     CompressionCodec,
+    Field,
     TimestampType,
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
@@ -44,8 +45,7 @@ __all__ = [
 ]
 
 BatchHeader: TypeAlias = tuple[int, ...]
-"""Base offset, length, leader epoch, magic, CRC, attributes, last offset delta, base and largest timestamp, producer id and epoch,
-base sequence, number of records."""
+"""The unpacked header of a batch. `Field` names its indexes."""
 
 _LENGTH: Final = struct.Struct(">i")
 _LONG: Final = struct.Struct(">q")
@@ -104,32 +104,32 @@ class RecordBatch:
     @property
     def base_offset(self) -> int:
         """Offset of the first record."""
-        return self.header[0]
+        return self.header[Field.BASE_OFFSET]
 
     @property
     def size_bytes(self) -> int:
         """Size of the whole batch, header included."""
-        return LOG_OVERHEAD_BYTES + self.header[1]
+        return LOG_OVERHEAD_BYTES + self.header[Field.LENGTH]
 
     @property
     def partition_leader_epoch(self) -> int:
         """Epoch of the leader that appended the batch."""
-        return self.header[2]
+        return self.header[Field.LEADER_EPOCH]
 
     @property
     def magic(self) -> int:
         """Format version; always 2."""
-        return self.header[3]
+        return self.header[Field.MAGIC]
 
     @property
     def crc(self) -> int:
         """Stored CRC-32C, unsigned."""
-        return self.header[4]
+        return self.header[Field.CRC]
 
     @property
     def attributes(self) -> int:
         """Raw attribute bits."""
-        return self.header[5]
+        return self.header[Field.ATTRIBUTES]
 
     @property
     def codec(self) -> CompressionCodec:
@@ -138,7 +138,7 @@ class RecordBatch:
         Raises:
             CorruptRecordError: The codec number is not one of Kafka's.
         """
-        number = self.header[5] & CODEC_MASK
+        number = self.header[Field.ATTRIBUTES] & CODEC_MASK
         if number >= len(_CODECS):
             raise CorruptRecordError(f"unknown codec {number} at offset {self.base_offset}")
         return _CODECS[number]
@@ -146,88 +146,90 @@ class RecordBatch:
     @property
     def timestamp_type(self) -> TimestampType:
         """CreateTime or LogAppendTime."""
-        if self.header[5] & TIMESTAMP_TYPE_MASK:
+        if self.header[Field.ATTRIBUTES] & TIMESTAMP_TYPE_MASK:
             return TimestampType.LOG_APPEND_TIME
         return TimestampType.CREATE_TIME
 
     @property
     def is_transactional(self) -> bool:
         """Whether the batch is part of a transaction."""
-        return bool(self.header[5] & TRANSACTIONAL_MASK)
+        return bool(self.header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK)
 
     @property
     def is_control(self) -> bool:
         """Whether the batch holds control records."""
-        return bool(self.header[5] & CONTROL_MASK)
+        return bool(self.header[Field.ATTRIBUTES] & CONTROL_MASK)
 
     @property
     def has_delete_horizon(self) -> bool:
         """Whether `base_timestamp_ms` is the delete horizon."""
-        return bool(self.header[5] & DELETE_HORIZON_MASK)
+        return bool(self.header[Field.ATTRIBUTES] & DELETE_HORIZON_MASK)
 
     @property
     def last_offset_delta(self) -> int:
         """Last offset minus base offset."""
-        return self.header[6]
+        return self.header[Field.LAST_OFFSET_DELTA]
 
     @property
     def last_offset(self) -> int:
         """Offset of the last record, inclusive."""
-        return self.header[0] + self.header[6]
+        return self.header[Field.BASE_OFFSET] + self.header[Field.LAST_OFFSET_DELTA]
 
     @property
     def next_offset(self) -> int:
         """Offset after the batch."""
-        return self.header[0] + self.header[6] + 1
+        return self.header[Field.BASE_OFFSET] + self.header[Field.LAST_OFFSET_DELTA] + 1
 
     @property
     def base_timestamp_ms(self) -> int:
         """Timestamp that the records' deltas refer to."""
-        return self.header[7]
+        return self.header[Field.BASE_TIMESTAMP]
 
     @property
     def max_timestamp_ms(self) -> int:
         """Largest timestamp of the batch; -1 when unknown."""
-        return self.header[8]
+        return self.header[Field.MAX_TIMESTAMP]
 
     @property
     def producer_id(self) -> int:
         """Producer id; -1 when the producer is not idempotent."""
-        return self.header[9]
+        return self.header[Field.PRODUCER_ID]
 
     @property
     def producer_epoch(self) -> int:
         """Producer epoch; -1 when the producer is not idempotent."""
-        return self.header[10]
+        return self.header[Field.PRODUCER_EPOCH]
 
     @property
     def base_sequence(self) -> int:
         """Sequence of the first record; -1 when there is none."""
-        return self.header[11]
+        return self.header[Field.BASE_SEQUENCE]
 
     @property
     def last_sequence(self) -> int:
         """Sequence of the last record, wrapping to 0 after 2^31 - 1; -1 when there is none."""
-        base = self.header[11]
+        base = self.header[Field.BASE_SEQUENCE]
         if base < 0:
             return -1
-        return (base + self.header[6]) & _MAX_SEQUENCE
+        return (base + self.header[Field.LAST_OFFSET_DELTA]) & _MAX_SEQUENCE
 
     @property
     def record_count(self) -> int:
         """Number of records; may be below the offset range after compaction."""
-        return self.header[12]
+        return self.header[Field.RECORD_COUNT]
 
     @property
     def data(self) -> memoryview:
         """The whole batch, header included."""
-        return self._buffer[self.position : self.position + LOG_OVERHEAD_BYTES + self.header[1]]
+        return self._buffer[
+            self.position : self.position + LOG_OVERHEAD_BYTES + self.header[Field.LENGTH]
+        ]
 
     @property
     def records_data(self) -> memoryview:
         """The bytes after the header, still compressed when a codec is set."""
         start = self.position + BATCH_HEADER_BYTES
-        return self._buffer[start : self.position + LOG_OVERHEAD_BYTES + self.header[1]]
+        return self._buffer[start : self.position + LOG_OVERHEAD_BYTES + self.header[Field.LENGTH]]
 
 
 def iter_batches(buffer: Buffer, position: int = 0) -> Iterator[RecordBatch]:
@@ -252,14 +254,14 @@ def iter_headers(view: memoryview, position: int = 0) -> Iterator[tuple[BatchHea
     available, unpack = len(view), BATCH_HEADER.unpack_from
     while position + BATCH_HEADER_BYTES <= available:
         header = unpack(view, position)
-        length = header[1]
+        length = header[Field.LENGTH]
         if length < MIN_STORED_LENGTH:
             raise CorruptRecordError(f"batch length {length} at position {position} is too small")
         end = position + LOG_OVERHEAD_BYTES + length
         if end > available:
             return
-        if header[3] != MAGIC or length < BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES:
-            raise _malformed(header[3], length, position)
+        if header[Field.MAGIC] != MAGIC or length < BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES:
+            raise _malformed(header[Field.MAGIC], length, position)
         yield header, position, end
         position = end
     _refuse_short(view, position, available - position)
@@ -300,10 +302,10 @@ def check_crc(batch: memoryview, header: BatchHeader) -> None:
         CorruptRecordError: They differ.
     """
     computed = crc32c(batch[ATTRIBUTES_POSITION:])
-    if computed != header[4]:
+    if computed != header[Field.CRC]:
         raise CorruptRecordError(
-            f"record batch at offset {header[0]}: "
-            f"stored crc {header[4]:#010x}, computed {computed:#010x}"
+            f"record batch at offset {header[Field.BASE_OFFSET]}: "
+            f"stored crc {header[Field.CRC]:#010x}, computed {computed:#010x}"
         )
 
 
@@ -351,17 +353,17 @@ def rebuild_batch(
 ) -> RecordBatch:
     """Return a batch with another payload and a valid CRC; header fields that are not given are kept."""
     header = list(batch.header)
-    header[1] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
+    header[Field.LENGTH] = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES + len(payload)
     if codec is not None:
-        header[5] = header[5] & ~CODEC_MASK | codec
+        header[Field.ATTRIBUTES] = header[Field.ATTRIBUTES] & ~CODEC_MASK | codec
     if delete_horizon_ms is not None:
-        header[5] |= DELETE_HORIZON_MASK
-        header[7] = delete_horizon_ms
+        header[Field.ATTRIBUTES] |= DELETE_HORIZON_MASK
+        header[Field.BASE_TIMESTAMP] = delete_horizon_ms
     if max_timestamp_ms is not None:
-        header[8] = max_timestamp_ms
+        header[Field.MAX_TIMESTAMP] = max_timestamp_ms
     if record_count is not None:
-        header[12] = record_count
-    header[4] = crc32c(payload, crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:]))
+        header[Field.RECORD_COUNT] = record_count
+    header[Field.CRC] = crc32c(payload, crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:]))
     return RecordBatch(BATCH_HEADER.pack(*header) + payload)
 
 
