@@ -28,8 +28,8 @@ from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.app import running_server
 from aquifer_metadata.domain.recovery.ports import RestoreOptions
 from aquifer_rpc.channel import connect
-from aquifer_rpc.cluster_convert import update_from_pb
-from aquifer_rpc.wal_convert import report_from_pb, report_to_pb
+from aquifer_rpc.convert.cluster import update_from_pb
+from aquifer_rpc.convert.wal import report_from_pb, report_to_pb
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from fixtures.metadata.cluster_calls import create, partition_of, register, snapshot
 from fixtures.metadata.metadata_service import metadata_settings

@@ -14,8 +14,8 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
-from aquifer_rpc.cluster_convert import topic_to_pb
 from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.convert.cluster import topic_to_pb
 
 BROKER = BrokerInfo(
     broker_id=1, incarnation="x", endpoints=(), rack="", broker_log_address="", log_dirs=()

@@ -17,8 +17,8 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
+from aquifer_rpc.convert.wal import file_from_pb, verified_data
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, decode_piece, encoded_pieces
-from aquifer_rpc.wal_convert import file_from_pb, verified_data
 
 __all__ = ["GrpcWalStore"]
 

@@ -14,7 +14,7 @@ from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.health.audit import OffsetEvidence
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 
-from aquifer_rpc.cluster_convert import default_from_pb
+from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 
 

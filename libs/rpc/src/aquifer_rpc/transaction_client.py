@@ -13,9 +13,9 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.cluster_convert import coordination_to_pb, group_offset_to_pb
+from aquifer_rpc.convert.cluster import coordination_to_pb, group_offset_to_pb
+from aquifer_rpc.convert.transaction import producer_to_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
-from aquifer_rpc.transaction_convert import producer_to_pb, transaction_from_pb, transaction_to_pb
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceAsyncStub

@@ -12,7 +12,7 @@ from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.commits import Code, EndRequest, Result, decode_commits, encode_results
 from aquifer_core.journal.following import decode_positions, encode_updates
-from aquifer_rpc.journal_convert import keys_from_pb
+from aquifer_rpc.convert.journal import keys_from_pb
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 

@@ -9,8 +9,8 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.cluster_convert import topic_from_pb
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.convert.cluster import topic_from_pb
 from aquifer_standalone.process import ProcessState
 from fixtures.polling import eventually
 from history.cluster import RECOVERY_S

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_broker.cluster.metadata_link import ClusterWatch
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_rpc.cluster_convert import update_from_pb
 from aquifer_rpc.cluster_parts import whole_changes
+from aquifer_rpc.convert.cluster import update_from_pb
 
 
 async def test_every_part_of_a_snapshot_counts_as_a_sign_of_life(monkeypatch):

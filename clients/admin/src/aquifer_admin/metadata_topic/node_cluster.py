@@ -22,7 +22,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
-from aquifer_rpc.cluster_convert import new_topic_to_pb
+from aquifer_rpc.convert.cluster import new_topic_to_pb
 
 from aquifer_admin.cluster.lookup import partitions_of, read_segments
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state

@@ -3,7 +3,7 @@
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
-from aquifer_rpc.cluster_convert import topic_from_pb
+from aquifer_rpc.convert.cluster import topic_from_pb
 
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import is_unsupported

@@ -16,7 +16,7 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import InvalidRequestError
-from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
+from aquifer_rpc.convert.cluster import broker_from_pb, topic_from_pb
 
 from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.moves.execution import named

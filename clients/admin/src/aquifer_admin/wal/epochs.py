@@ -8,7 +8,7 @@ from typing import Final
 from aquifer_core.cluster_metadata.wal import PinReason, WalFile
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.journal.store import Shards
-from aquifer_rpc.wal_convert import file_from_pb
+from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.journal import LISTING_TIMEOUT_S, read_pins, read_shards

@@ -8,7 +8,7 @@ from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_from_pb
-from aquifer_rpc.wal_convert import file_from_pb
+from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.journal import needed_files

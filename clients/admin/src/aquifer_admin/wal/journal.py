@@ -9,7 +9,7 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.store import Shards
-from aquifer_rpc.journal_convert import shards_from_pb
+from aquifer_rpc.convert.journal import shards_from_pb
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import is_unsupported

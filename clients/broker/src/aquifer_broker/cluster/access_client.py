@@ -8,7 +8,9 @@ from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, InvalidRequestError
-from aquifer_rpc.access_convert import (
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.access import (
     acl_from_pb,
     acl_to_pb,
     credential_from_pb,
@@ -16,8 +18,6 @@ from aquifer_rpc.access_convert import (
     quota_key_from_pb,
     quota_to_pb,
 )
-from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import StoredLog
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary, call_upload
-from aquifer_rpc.journal_convert import logs_to_pb
+from aquifer_rpc.convert.journal import logs_to_pb
 
 _DEADLINE_S: Final = 10.0
 _HAND_OVER_S: Final = 5.0

@@ -13,9 +13,9 @@ from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.cluster_convert import coordination_to_pb
+from aquifer_rpc.convert.cluster import coordination_to_pb
+from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.errors import is_unimplemented
-from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
 
 from aquifer_broker.cluster.errors import GroupStatesUnsupportedError

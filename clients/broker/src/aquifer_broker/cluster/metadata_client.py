@@ -28,7 +28,8 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
-from aquifer_rpc.cluster_convert import (
+from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.convert.cluster import (
     broker_to_pb,
     config_change_to_pb,
     coordination_to_pb,
@@ -43,7 +44,6 @@ from aquifer_rpc.cluster_convert import (
     topic_result_from_pb,
     update_from_pb,
 )
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog

@@ -24,7 +24,7 @@ from aquifer_core.errors import (
 )
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.cluster_convert import new_topic_to_pb
+from aquifer_rpc.convert.cluster import new_topic_to_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 

@@ -9,8 +9,8 @@ from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServ
 from aquifer_core.journal.store import MirrorObject
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.journal import mirror_object_from_pb, mirror_object_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE
-from aquifer_rpc.journal_convert import mirror_object_from_pb, mirror_object_to_pb
 
 _DEADLINE_S: Final = 10.0
 _LIST_DEADLINE_S: Final = 120.0

@@ -17,9 +17,9 @@ from aquifer_core.journal.store import (
     Shards,
     StoredLog,
 )
-from aquifer_rpc import journal_convert as convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.convert import journal as convert
 from aquifer_rpc.group_pages import pages
 
 _DEADLINE_S: Final = 5.0

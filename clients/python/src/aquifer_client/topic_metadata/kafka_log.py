@@ -22,7 +22,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.cluster_convert import broker_from_pb, topic_from_pb
+from aquifer_rpc.convert.cluster import broker_from_pb, topic_from_pb
 from aquifer_rpc.telemetry import semconv
 from grpc.aio import Channel
 from opentelemetry import trace

@@ -13,11 +13,12 @@ from aquifer_core.errors import DeadlineExceededError, ErrorReason, InternalErro
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
-from aquifer_rpc import convert, wal_convert
+from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.broker_log import log_description_from_pb, log_query_to_pb
 from aquifer_rpc.settings import GrpcClientSettings
 

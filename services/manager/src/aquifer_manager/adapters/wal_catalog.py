@@ -10,7 +10,7 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataService
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalPins, WalReport, WalSummary
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_from_pb, report_to_pb
+from aquifer_rpc.convert.wal import file_from_pb, file_to_pb, pins_from_pb, report_to_pb
 
 _LISTING_DEADLINE_S: Final = 600.0
 

@@ -2,7 +2,7 @@
 
 from aquifer.manager.v1 import wal_manager_service_pb2 as pb
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceServicer
-from aquifer_rpc.wal_convert import file_from_pb
+from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 

@@ -6,7 +6,7 @@ from typing import Final
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceServicer
 from aquifer_core.cluster_metadata.access import AccessChange
-from aquifer_rpc.access_convert import (
+from aquifer_rpc.convert.access import (
     acl_from_pb,
     acl_to_pb,
     credential_from_pb,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
-from aquifer_rpc.cluster_convert import broker_to_pb, topic_to_pb
+from aquifer_rpc.convert.cluster import broker_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024
 """The size of a part, unless one item alone is larger; gRPC's default limit is 4 MiB."""

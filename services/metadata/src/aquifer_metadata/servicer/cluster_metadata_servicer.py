@@ -12,7 +12,7 @@ from aquifer_core.cluster_metadata.offset_expiry import OffsetExpiry
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicPartition
 from aquifer_core.config.declared import operator_configs
 from aquifer_core.errors import InvalidRequestError
-from aquifer_rpc import cluster_convert as convert
+from aquifer_rpc.convert import cluster as convert
 from aquifer_rpc.convert import uuid_from_pb
 from aquifer_rpc.group_pages import first_page, rows_to_read
 

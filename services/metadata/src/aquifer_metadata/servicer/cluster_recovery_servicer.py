@@ -14,7 +14,7 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.rounds import Head
 from aquifer_rpc.convert import uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.journal_convert import chunk_from_pb, log_from_pb
+from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb
 
 from aquifer_metadata.domain.recovery.ports import (
     JournalPart,

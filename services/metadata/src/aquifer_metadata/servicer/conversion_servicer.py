@@ -11,7 +11,7 @@ from aquifer_core.journal.store import StoredLog
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.convert import uuid_from_pb
 from aquifer_rpc.convert.health import finding_to_pb
-from aquifer_rpc.journal_convert import key_from_pb, logs_from_pb
+from aquifer_rpc.convert.journal import key_from_pb, logs_from_pb
 
 from aquifer_metadata.domain.conversion.pending import finding, pending
 from aquifer_metadata.domain.conversion.ports import ConversionStore, Report

@@ -8,7 +8,7 @@ from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceSe
 from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.group_convert import share_state_from_pb, share_state_to_pb
+from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import first_page, rows_to_read
 
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context

@@ -8,7 +8,7 @@ from aquifer_core.bounds.services import CHECKPOINT, COORDINATOR_REQUEST, COORDI
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import Checkpoint, Chunk, JournalStore
-from aquifer_rpc import journal_convert as convert
+from aquifer_rpc.convert import journal as convert
 from aquifer_rpc.group_pages import pages
 
 

@@ -8,7 +8,7 @@ from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicSer
 from aquifer_core.cluster_metadata.metadata_topic import PartitionSnapshot, TopicState
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import convert
-from aquifer_rpc.cluster_convert import broker_to_pb, new_topic_from_pb, topic_to_pb
+from aquifer_rpc.convert.cluster import broker_to_pb, new_topic_from_pb, topic_to_pb
 
 from aquifer_metadata.domain.metadata_topic import MetadataTopicStore
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context

@@ -7,9 +7,9 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator, T
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.cluster_metadata.transactions import TransactionLog
-from aquifer_rpc.cluster_convert import group_offset_from_pb
+from aquifer_rpc.convert.cluster import group_offset_from_pb
+from aquifer_rpc.convert.transaction import producer_from_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import pages
-from aquifer_rpc.transaction_convert import producer_from_pb, transaction_from_pb, transaction_to_pb
 
 from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
 

@@ -10,8 +10,8 @@ from aquifer_core.bounds.services import WAL_PARTITION_LIST, check_topic_names
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.wal import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
 from aquifer_rpc.group_pages import pages
-from aquifer_rpc.wal_convert import file_from_pb, file_to_pb, pins_to_pb, report_from_pb
 
 from aquifer_metadata.domain.wal import JournalInspection, ManagedWalCatalog
 

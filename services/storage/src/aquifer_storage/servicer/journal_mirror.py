@@ -7,8 +7,8 @@ from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServ
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.journal import mirror_object_from_pb, mirror_object_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, pages
-from aquifer_rpc.journal_convert import mirror_object_from_pb, mirror_object_to_pb
 
 from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles

@@ -11,9 +11,9 @@ from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFileId
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition, shared_partition
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
+from aquifer_rpc.convert.wal import file_to_pb, verified_data
 from aquifer_rpc.large_messages import WirePiece, decode_piece, encoded_pieces
 from aquifer_rpc.server.stream_limits import busy
-from aquifer_rpc.wal_convert import file_to_pb, verified_data
 
 from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles

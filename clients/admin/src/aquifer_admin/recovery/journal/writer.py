@@ -13,7 +13,7 @@ from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, StoredLog
 from aquifer_rpc.convert.health import gap_to_pb
-from aquifer_rpc.journal_convert import chunk_to_pb, log_to_pb
+from aquifer_rpc.convert.journal import chunk_to_pb, log_to_pb
 
 from aquifer_admin.services.metadata import Metadata
 

@@ -11,7 +11,8 @@ from aquifer_core.bounds.services import LOG_DESCRIPTIONS
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
-from aquifer_rpc import convert, wal_convert
+from aquifer_rpc import convert
+from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
 from aquifer_rpc.convert.health import finding_to_pb, gap_to_pb
 

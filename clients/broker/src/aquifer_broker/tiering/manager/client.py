@@ -16,9 +16,10 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_rpc import convert, wal_convert
+from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.manager import fetch_plan_from_pb, role_to_pb, topic_config_to_pb
 from aquifer_rpc.large_messages import large_bytes_or
 

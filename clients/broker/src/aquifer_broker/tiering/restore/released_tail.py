@@ -13,7 +13,7 @@ from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.wal_convert import file_from_pb
+from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.partition_log import PartitionLog
