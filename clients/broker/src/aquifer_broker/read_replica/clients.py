@@ -46,7 +46,7 @@ class SourceClient:
         """Each of `managers` leads to one manager, since each knows only its own brokers."""
         self._stub = ReplicaSourceServiceStub(metadata)
         self._kafka = KafkaClusterServiceStub(metadata)
-        self._managers = [RemoteLogManagerServiceStub(each) for each in managers]
+        self._managers = [RemoteLogManagerServiceStub(channel) for channel in managers]
 
     async def topics(self, cluster_id: str) -> SourceTopics:
         """See `ListSourceTopics`."""
@@ -56,12 +56,12 @@ class SourceClient:
         )
         try:
             async with aclosing(stream):
-                pages = [each async for each in stream]
+                pages = [page async for page in stream]
         except AquiferError as error:
             if is_unimplemented(error):
                 raise _too_old("remote.log.metadata.endpoints") from error
             raise
-        topics = tuple(source_topic_from_pb(each) for page in pages for each in page.topics)
+        topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
 
     async def ranges(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
@@ -70,8 +70,8 @@ class SourceClient:
         for start in range(0, len(partitions), SOURCE_RANGES.most):
             some = partitions[start : start + SOURCE_RANGES.most]
             request = pb.DescribeSourceRangesRequest(
-                topic_ids=[str(each.topic_id) for each in some],
-                partitions=[each.partition for each in some],
+                topic_ids=[str(tip.topic_id) for tip in some],
+                partitions=[tip.partition for tip in some],
             )
             response = await call_unary(
                 self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S
@@ -87,9 +87,11 @@ class SourceClient:
         )
         async with aclosing(stream):
             async for broker in stream:
-                for each in replicas_of(broker) if broker.report.cluster_id == cluster_id else ():
-                    key = each.topic.topic_id, each.state.partition
-                    ends[key] = max(ends.get(key, 0), each.state.log_end_offset)
+                for replica in (
+                    replicas_of(broker) if broker.report.cluster_id == cluster_id else ()
+                ):
+                    key = replica.topic.topic_id, replica.state.partition
+                    ends[key] = max(ends.get(key, 0), replica.state.log_end_offset)
         return ends
 
     async def node_log_ends(self) -> LogEnds:
@@ -108,10 +110,10 @@ class SourceClient:
                 async with aclosing(stream):
                     async for page in stream:
                         ends |= {
-                            (tip.topic_id, tip.partition): each.log_end_offset
-                            for each in page.partitions
-                            if each.leader and each.log_end_offset >= 0
-                            for tip in (each.topic_id_partition,)
+                            (tip.topic_id, tip.partition): partition.log_end_offset
+                            for partition in page.partitions
+                            if partition.leader and partition.log_end_offset >= 0
+                            for tip in (partition.topic_id_partition,)
                         }
             except AquiferError as error:
                 failures.append(error)

@@ -77,16 +77,16 @@ class SourcePartitions:
 
     async def close(self) -> None:
         """Cancels the loads in flight."""
-        for each in self._loads.values():
-            each.cancel()
+        for load in self._loads.values():
+            load.cancel()
         await asyncio.gather(*self._loads.values(), return_exceptions=True)
 
     async def catch_up(self, wanted: Collection[TopicIdPartition]) -> list[TopicIdPartition]:
         """Implements `CatchUp`. A load outlives its request, and serves the next."""
-        closed = [each for each in wanted if self._is_home(each) and self._hosted(each) is None]
+        closed = [tip for tip in wanted if self._is_home(tip) and self._hosted(tip) is None]
         if closed:
-            await asyncio.wait([self._load(each, None) for each in closed], timeout=_WAIT_S)
-        return [each for each in wanted if self._hosted(each) is None]
+            await asyncio.wait([self._load(tip, None) for tip in closed], timeout=_WAIT_S)
+        return [tip for tip in wanted if self._hosted(tip) is None]
 
     def _is_home(self, tip: TopicIdPartition) -> bool:
         topic = self._view.topic_by_id(tip.topic_id)
@@ -102,7 +102,7 @@ class SourcePartitions:
     async def _refresh(self) -> None:
         self._close_unused()
         await self._raise_epochs()
-        settled = [(tip, each) for tip, each in self._open.items() if tip not in self._loads]
+        settled = [(tip, opened) for tip, opened in self._open.items() if tip not in self._loads]
         ranges = await self._source.ranges([tip for tip, _ in settled])
         for (tip, opened), found in zip(settled, ranges, strict=True):
             if found == opened.found or self._hosted(tip) is not opened:

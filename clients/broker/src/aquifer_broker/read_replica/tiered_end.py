@@ -57,5 +57,5 @@ class TieredEnds:
             )
         except CorruptIndexError:
             return None
-        begun = (each.current_txn_first_offset for each in producers)
-        return min((each for each in begun if each >= 0), default=end)
+        begun = (producer.current_txn_first_offset for producer in producers)
+        return min((offset for offset in begun if offset >= 0), default=end)

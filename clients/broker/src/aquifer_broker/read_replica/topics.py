@@ -52,7 +52,7 @@ class SourceTopicsFollower:
 
     @property
     def _is_in_charge(self) -> bool:
-        epochs = (each.broker_epoch for each in self._view.live_brokers())
+        epochs = (broker.broker_epoch for broker in self._view.live_brokers())
         return self._view.broker_epoch == max(epochs, default=None)
 
     async def follow(self) -> None:
@@ -77,12 +77,12 @@ class SourceTopicsFollower:
         listed = await self._source.topics(self._cluster_id)
         self._is_kafka = listed.is_apache_kafka
         wanted = {e.topic_id: e for e in listed.topics if self._pattern.fullmatch(e.name)}
-        removed = [each for each in view.topics.values() if each.topic_id not in wanted]
+        removed = [topic for topic in view.topics.values() if topic.topic_id not in wanted]
         grown = [
-            each
-            for each in wanted.values()
-            if (known := view.topic_by_id(each.topic_id)) is None
-            or len(known.partitions) < each.partitions
+            topic
+            for topic in wanted.values()
+            if (known := view.topic_by_id(topic.topic_id)) is None
+            or len(known.partitions) < topic.partitions
         ]
         if not (removed or grown):
             return False
@@ -125,7 +125,7 @@ class SourceTopicsFollower:
                     is_first = lag.tiered_until_ms < 0
                     if is_first or found.max_timestamp_ms < lag.tiered_until_ms:
                         lag.tiered_until_ms = found.max_timestamp_ms
-        furthest = sorted(topics.values(), key=lambda each: (-each.offsets_behind, each.topic))
+        furthest = sorted(topics.values(), key=lambda lag: (-lag.offsets_behind, lag.topic))
         return pb.ReadReplicaReport(
             total=total, topics=furthest[:_REPORTED_TOPICS], pattern=self._pattern.pattern
         )
@@ -139,11 +139,11 @@ def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
     """Keeps each transaction short, since leases wait for it."""
     step: list[SourceTopic] = []
     count = 0
-    for each in topics:
-        if step and count + each.partitions > _PARTITIONS_A_CALL:
+    for topic in topics:
+        if step and count + topic.partitions > _PARTITIONS_A_CALL:
             yield step
             step, count = [], 0
-        step.append(each)
-        count += each.partitions
+        step.append(topic)
+        count += topic.partitions
     if step:
         yield step

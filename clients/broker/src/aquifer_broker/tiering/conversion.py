@@ -92,7 +92,7 @@ class Conversions:
         self._announce = announce
         self._clock = clock
         self._topic_ids: set[KafkaUuid] = {
-            each.topic_id for each in view.topics.values() if conversion_of(each.configs)
+            topic.topic_id for topic in view.topics.values() if conversion_of(topic.configs)
         }
         self._tasks: dict[TopicIdPartition, _Task] = {}
         self._background = BackgroundTasks()
@@ -111,14 +111,14 @@ class Conversions:
 
     def _view_changed(self, change: ClusterChange) -> None:
         self._topic_ids.update(
-            each.topic_id for each in change.topics if conversion_of(each.configs)
+            topic.topic_id for topic in change.topics if conversion_of(topic.configs)
         )
         if self._topic_ids:
             self.loop.wake()
 
     async def _run(self) -> None:
         before = self._tasks
-        self._tasks = {each.replica.topic_id_partition: each for each in self._due_tasks()}
+        self._tasks = {task.replica.topic_id_partition: task for task in self._due_tasks()}
         for where, task in before.items():
             if self._tasks.get(where) is not task:
                 task.stop_verifying()
@@ -130,7 +130,7 @@ class Conversions:
         for start in range(0, len(tasks), _AT_ONCE):
             some = tasks[start : start + _AT_ONCE]
             results = zip(some, await asyncio.gather(*map(self._attempt, some)), strict=True)
-            news |= {task.replica.topic_id_partition: each for task, each in results if each}
+            news |= {task.replica.topic_id_partition: update for task, update in results if update}
         await self._hand_over(news)
         await self._client.report(list(news.values()))
         for where, progress in news.items():
@@ -241,11 +241,11 @@ class Conversions:
     async def _hand_over(self, news: dict[TopicIdPartition, Progress]) -> None:
         """Stores the bounds of the logs that are done. Where that fails, the report says so instead."""
         done: defaultdict[KafkaUuid, dict[TopicIdPartition, SealedLog]] = defaultdict(dict)
-        for where, each in news.items():
-            if each.log is not None:
-                start, end = each.log.bounds.log_start_offset, each.log.end_offset
+        for where, progress in news.items():
+            if progress.log is not None:
+                start, end = progress.log.bounds.log_start_offset, progress.log.end_offset
                 done[where.topic_id][where] = SealedLog(
-                    where.partition, each.leader_epoch, start, end
+                    where.partition, progress.leader_epoch, start, end
                 )
         stored = await asyncio.gather(*(self._store(key, logs) for key, logs in done.items()))
         for logs, is_stored in zip(done.values(), stored, strict=True):
@@ -254,7 +254,7 @@ class Conversions:
 
     async def _store(self, topic_id: KafkaUuid, logs: dict[TopicIdPartition, SealedLog]) -> bool:
         topic = self._view.topic_by_id(topic_id)
-        if topic is None or not all(self._is_current(self._tasks[each]) for each in logs):
+        if topic is None or not all(self._is_current(self._tasks[where]) for where in logs):
             return False
         hand_over = HandOver(
             version=self._view.version,
@@ -296,5 +296,5 @@ def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: i
 def _snapshot(producers: Sequence[ProducerEntry], now_ms: int | None) -> bytes:
     """The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell."""
     if now_ms is not None:
-        producers = [replace(each, last_timestamp_ms=now_ms) for each in producers]
+        producers = [replace(producer, last_timestamp_ms=now_ms) for producer in producers]
     return encode_fields(map(ProducerEntry.snapshot_fields, producers)) if producers else b""

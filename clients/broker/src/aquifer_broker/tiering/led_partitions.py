@@ -53,7 +53,7 @@ class LedPartitions:
                 await self._view.wait_until(
                     lambda: self._view.version >= cluster_version, _LOADING_S
                 )
-                loading = [each for each in self._assigned(topic) if each not in self._stuck]
+                loading = [where for where in self._assigned(topic) if where not in self._stuck]
                 while loading := list(filter(self._is_loading, loading)):  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_S)
         await self.hanging.check()
@@ -62,7 +62,7 @@ class LedPartitions:
         findings = list(islice(self._findings(assigned), _PAGE))
         for start in range(0, len(assigned), _PAGE):
             led = filter(None, map(self._led, assigned[start : start + _PAGE]))
-            yield pb.ListLedOffsetsResponse(partitions=[_offsets(each) for each in led])
+            yield pb.ListLedOffsetsResponse(partitions=[_offsets(partition) for partition in led])
             await asyncio.sleep(0)
         yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
 
@@ -74,11 +74,11 @@ class LedPartitions:
 
     def _assigned(self, name: str) -> list[TopicIdPartition]:
         return [
-            topic.id_of(each.partition)
+            topic.id_of(partition.partition)
             for topic in self._view.topics.values()
             if name in ("", topic.name)
-            for each in topic.partitions
-            if each.leader == self._node_id
+            for partition in topic.partitions
+            if partition.leader == self._node_id
         ]
 
     def _led(self, where: TopicIdPartition) -> Partition | None:
@@ -102,7 +102,9 @@ class LedPartitions:
         broker = f"broker {self._node_id}"
         if self._identity and (refusal := self._identity.refusal):
             yield FindingCode.CLUSTER_MISMATCH.found(broker, f"{broker} is refused: {refusal}", "")
-        awaited = {each.topic_id_partition: each for each in self._partitions.awaited.logs()}
+        awaited = {
+            waiting.topic_id_partition: waiting for waiting in self._partitions.awaited.logs()
+        }
         for where in assigned:
             holder = awaited.get(where) or self._partitions.get(where.topic, where.partition)
             if where in self._stuck:
@@ -133,7 +135,7 @@ class LedPartitions:
 
 def _bounds(led: Partition) -> pb.LedBounds:
     log, followers = led.log, led.followers.values() if isinstance(led, Replica) else ()
-    starts = [log.log_start_offset, *(each.log_start_offset for each in followers)]
+    starts = [log.log_start_offset, *(follower.log_start_offset for follower in followers)]
     return pb.LedBounds(
         leader_epoch=led.leader_epoch,
         high_watermark=log.high_watermark,
@@ -141,8 +143,8 @@ def _bounds(led: Partition) -> pb.LedBounds:
         highest_log_start_offset=max(starts) if min(starts) >= 0 else None,
         latest_epochs=[
             number
-            for each in log.leader_epochs.entries[-_LATEST_EPOCHS:]
-            for number in (each.epoch, each.start_offset)
+            for entry in log.leader_epochs.entries[-_LATEST_EPOCHS:]
+            for number in (entry.epoch, entry.start_offset)
         ],
     )
 
@@ -161,8 +163,8 @@ def _offsets(led: Partition) -> pb.LedOffsets:
         bounds=_bounds(led) if led.writes_batches else None,
         lineage=[
             number
-            for each in epochs
-            if each.start_offset < untiered
-            for number in (each.epoch, each.start_offset)
+            for entry in epochs
+            if entry.start_offset < untiered
+            for number in (entry.epoch, entry.start_offset)
         ],
     )

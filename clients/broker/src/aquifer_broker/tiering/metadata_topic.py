@@ -71,11 +71,11 @@ class MetadataTopicKeeper:
             self._config.check_matches(topic)
             return
         await self._create(validate_only=True)
-        for each in self._view.live_brokers():
-            is_tiering_peer = each.broker_log_address and each.broker_id != self._node_id
-            if is_tiering_peer and METADATA_TOPIC_FEATURE not in each.features:
+        for broker in self._view.live_brokers():
+            is_tiering_peer = broker.broker_log_address and broker.broker_id != self._node_id
+            if is_tiering_peer and METADATA_TOPIC_FEATURE not in broker.features:
                 raise InvalidConfigurationError(
-                    f"broker {each.broker_id} does not use the metadata topic; {USE_POSTGRESQL}"
+                    f"broker {broker.broker_id} does not use the metadata topic; {USE_POSTGRESQL}"
                 )
 
     async def create(self) -> None:
@@ -111,15 +111,15 @@ class MetadataTopicKeeper:
 
     async def _add_replicas(self) -> None:
         topic = find_metadata_topic(self._view.topics.values())
-        live = [each for each in self._view.live_brokers() if not each.is_stateless]
-        keepers = [each.broker_id for each in live if METADATA_TOPIC_FEATURE in each.features]
+        live = [broker for broker in self._view.live_brokers() if not broker.is_stateless]
+        keepers = [broker.broker_id for broker in live if METADATA_TOPIC_FEATURE in broker.features]
         if topic is None or keepers[:1] != [self._node_id]:
             return
         factor = min(self._config.replication_factor, len(live))
         targets = {
-            (topic.name, each.partition): _extended(each, live, factor)
-            for each in topic.partitions
-            if len(each.replicas) < factor and not each.target_replicas
+            (topic.name, partition.partition): _extended(partition, live, factor)
+            for partition in topic.partitions
+            if len(partition.replicas) < factor and not partition.target_replicas
         }
         for result in await self._cluster.reassign(targets) if targets else ():
             if result.error is not None:
@@ -130,9 +130,9 @@ def _extended(partition: PartitionInfo, live: Sequence[BrokerInfo], factor: int)
     """Add brokers, from unused racks first, and spread the preferred leaders."""
     replicas = set(partition.replicas)
     while len(replicas) < factor:
-        racks = {each.rack for each in live if each.broker_id in replicas}
-        free = [each for each in live if each.broker_id not in replicas]
-        free = [each for each in free if each.rack not in racks] or free
+        racks = {broker.rack for broker in live if broker.broker_id in replicas}
+        free = [broker for broker in live if broker.broker_id not in replicas]
+        free = [broker for broker in free if broker.rack not in racks] or free
         replicas.add(free[partition.partition % len(free)].broker_id)
     ordered, first = sorted(replicas), partition.partition % factor
     return (*ordered[first:], *ordered[:first])

@@ -199,7 +199,9 @@ class TieringComponents:
 
     def _tiered_partitions(self) -> list[TopicIdPartition]:
         hosted = self._partitions.hosted()
-        return [each.topic_id_partition for each in hosted if each.log.tiering_enabled]
+        return [
+            partition.topic_id_partition for partition in hosted if partition.log.tiering_enabled
+        ]
 
     async def _start_backpressure(self, starting: AsyncExitStack) -> ReadBackpressure | None:
         target_ms = self._settings.max_loop_delay_ms

@@ -55,14 +55,18 @@ class Surveyor:
         """Of the topic with this name, or of all."""
         known = await self._bounds.known(name)
         cluster = await self._cluster()
-        topics = [each for each in cluster.snapshot.topics if name in ("", each.name)]
+        topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
         findings = [] if name else list(default_findings(cluster.snapshot))
         led: dict[_Key, LedOffsets] = {}
         request = ListLedOffsetsRequest(topic=name, cluster_version=cluster.version)
         brokers = [
-            each for each in cluster.snapshot.brokers if each.alive and each.broker_log_address
+            broker
+            for broker in cluster.snapshot.brokers
+            if broker.alive and broker.broker_log_address
         ]
-        for of_broker in await asyncio.gather(*(self._ask(each, request, led) for each in brokers)):
+        for of_broker in await asyncio.gather(
+            *(self._ask(broker, request, led) for broker in brokers)
+        ):
             findings += of_broker
         stored, gaps, evidence = (
             await self._stored(name) if topics else {},
@@ -111,7 +115,12 @@ class Surveyor:
                 async for page in call_stream(
                     method, request, deadline_s=_BROKER_DEADLINE_S, retry=False
                 ):
-                    led.update({(each.topic_id, each.partition): each for each in page.partitions})
+                    led.update(
+                        {
+                            (offsets.topic_id, offsets.partition): offsets
+                            for offsets in page.partitions
+                        }
+                    )
                     findings += map(finding_from_pb, page.findings)
         except AquiferError as error:
             cause = f"audit: the partitions of {name} are not checked"
@@ -127,11 +136,11 @@ class Surveyor:
     async def _stored(self, name: str) -> dict[_Key, StoredOffsets]:
         method = AuditServiceStub(self._channel).ListStoredOffsets
         return {
-            (each.topic_id_partition.topic_id, each.topic_id_partition.partition): each
+            (offsets.topic_id_partition.topic_id, offsets.topic_id_partition.partition): offsets
             async for page in call_stream(
                 method, ListStoredOffsetsRequest(topic=name), deadline_s=_LISTING_DEADLINE_S
             )
-            for each in page.partitions
+            for offsets in page.partitions
         }
 
     async def _with_topic_metadata(
@@ -141,9 +150,9 @@ class Surveyor:
             return evidence
         segments = [
             (epoch, range(first, last + 1))
-            async for each in self._metadata.list_remote_log_segments(where)
-            if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-            for epoch, (first, last) in each.epoch_ranges().items()
+            async for segment in self._metadata.list_remote_log_segments(where)
+            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            for epoch, (first, last) in segment.epoch_ranges().items()
         ]
         start = max(evidence.tiered.start, await self._metadata.earliest_log_offset(where) or 0)
         return replace(evidence, segments=segments, tiered=range(start, evidence.tiered.stop))

@@ -55,9 +55,9 @@ class BoundsAudit:
         pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
         try:
             return {
-                (each.topic_id, each.partition): (each.version, bounds_from_pb(each))
+                (bounds.topic_id, bounds.partition): (bounds.version, bounds_from_pb(bounds))
                 async for page in pages
-                for each in page.bounds
+                for bounds in page.bounds
             }
         except AquiferError as error:
             if is_unimplemented(error):
@@ -74,13 +74,18 @@ class BoundsAudit:
     ) -> list[Finding]:
         """Only recorded losses are findings. A start that was declared since `known` was read has another version, and is not recorded."""
         changed, lossy = list[pb.KnownBounds](), dict[Key, KnownBounds]()
-        older = [each for each in cluster.brokers if DECLARED_STARTS_FEATURE not in each.features]
-        older_ids, has_older = {each.broker_id for each in older}, any(each.alive for each in older)
+        older = [
+            broker for broker in cluster.brokers if DECLARED_STARTS_FEATURE not in broker.features
+        ]
+        older_ids, has_older = (
+            {broker.broker_id for broker in older},
+            any(broker.alive for broker in older),
+        )
         # A rebuild retires the metadata topic, and the offsets of its segments are audited.
         topics = {
-            each.topic_id: each
-            for each in cluster.topics
-            if name in ("", each.name) and STATE_CONFIG not in each.configs
+            topic.topic_id: topic
+            for topic in cluster.topics
+            if name in ("", topic.name) and STATE_CONFIG not in topic.configs
         }
         for count, (topic, key) in enumerate(_partitions(topics)):
             version, before = known.get(key, (0, KnownBounds()))
@@ -98,14 +103,14 @@ class BoundsAudit:
             request = pb.RecordKnownBoundsRequest(
                 bounds=changed[start : start + BOUNDS_PER_MESSAGE]
             )
-            for each in (await call_unary(self._stub.RecordKnownBounds, request)).with_losses:
-                lossy[each.topic_id, each.partition] = bounds_from_pb(each)
+            for recorded in (await call_unary(self._stub.RecordKnownBounds, request)).with_losses:
+                lossy[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
         if not lossy or await self._rehearses():
             return []
         return [
             finding
-            for (topic_id, number), each in sorted(lossy.items())
-            for finding in each.findings(
+            for (topic_id, number), bounds in sorted(lossy.items())
+            for finding in bounds.findings(
                 TopicIdPartition(KafkaUuid.parse(topic_id), topics[topic_id].name, number)
             )
         ]
@@ -150,7 +155,7 @@ def _seen(
         end_offset=bounds.log_end_offset,
         leader_epoch=bounds.leader_epoch,
         latest_epochs=list(zip(epochs[::2], epochs[1::2], strict=True)),
-        gaps=[gap_from_pb(each) for each in topic.gaps if each.partition == led.partition],
+        gaps=[gap_from_pb(gap) for gap in topic.gaps if gap.partition == led.partition],
         allows_unclean_election=is_true(topic.configs, UNCLEAN_ELECTION),
         is_expiration_paused=is_true(topic.configs, EXPIRATION_PAUSED),
     )

@@ -136,8 +136,8 @@ class GrpcBrokerLogs:
         request = pb.ReportWalReferencesRequest(partitions=map(convert.tip_to_pb, partitions))
         responses = call_stream(self._stub.ReportWalReferences, request)
         async with aclosing(responses):
-            async for each in responses:
-                yield wal_convert.report_from_pb(each.report)
+            async for response in responses:
+                yield wal_convert.report_from_pb(response.report)
 
 
 class _UnresponsiveBroker:

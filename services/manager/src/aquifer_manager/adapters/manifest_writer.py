@@ -78,7 +78,11 @@ class ManifestWriter:
         if listing.read_only:
             return  # a rehearsal: the newer manifests are those of the running cluster
         stored = max(
-            (each.sequence for each in listing.manifests if each.cluster_id == cluster_id),
+            (
+                manifest.sequence
+                for manifest in listing.manifests
+                if manifest.cluster_id == cluster_id
+            ),
             default=0,
         )
         if not stored:
@@ -133,7 +137,7 @@ class ManifestWriter:
         mirror = GrpcJournalMirror(self._storage, cluster_id)
         for wait_s in _MIRROR_WAITS_S:
             if not sequence or any(
-                each.last_sequence >= sequence for each in await mirror.objects()
+                mirrored.last_sequence >= sequence for mirrored in await mirror.objects()
             ):
                 return
             await self._clock.sleep(wait_s)

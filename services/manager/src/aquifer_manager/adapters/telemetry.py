@@ -93,7 +93,7 @@ def _gauge(
     metric: semconv.Metric, observations: Callable[[GaugeSource], list[Observation]]
 ) -> None:
     def callback(_options: CallbackOptions) -> Iterable[Observation]:
-        return [each for source in list(_SOURCES) for each in observations(source)]
+        return [observation for source in list(_SOURCES) for observation in observations(source)]
 
     _METER.create_observable_gauge(**metric.arguments, callbacks=[callback])
 

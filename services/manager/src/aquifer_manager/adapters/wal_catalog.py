@@ -34,13 +34,13 @@ class GrpcWalCatalog:
         request = pb.ListWalFilesRequest(deletable=deletable, with_pins=with_pins)
         responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_LISTING_DEADLINE_S)
         async with aclosing(responses):
-            async for each in responses:
-                yield file_from_pb(each.file)
+            async for response in responses:
+                yield file_from_pb(response.file)
 
     async def pins(self) -> list[WalPins]:
         responses = call_stream(self._stub.ListWalPins, pb.ListWalPinsRequest())
         async with aclosing(responses):
-            return [pins_from_pb(each) async for each in responses]
+            return [pins_from_pb(response) async for response in responses]
 
     async def apply(self, report: WalReport) -> None:
         request = pb.ApplyWalReportRequest(report=report_to_pb(report))

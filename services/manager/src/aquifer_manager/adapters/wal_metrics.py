@@ -32,8 +32,8 @@ def wal_values(
         semconv.WAL_OLDEST_AGE.name: max(summary.oldest_age_ms, epochs.oldest_age_ms) / 1000,
         semconv.WAL_DELETED_FILES.name: manager.deleted_files + epochs.deleted_files,
         semconv.WAL_UNDELETABLE_FILES.name: sum(
-            each.undeletable
-            for each in (manager.deletions, epochs.deletions, epochs.mirror_deletions)
+            deletions.undeletable
+            for deletions in (manager.deletions, epochs.deletions, epochs.mirror_deletions)
         ),
         semconv.WAL_UNREADABLE_FILES.name: manager.unreadable_files,
     }

@@ -234,7 +234,7 @@ class Manager:
             registered = parts.registry.partitions
             await stack.enter_async_context(
                 subscription_loop(
-                    metadata, lambda: (each.topic_id_partition for each in registered())
+                    metadata, lambda: (partition.topic_id_partition for partition in registered())
                 )
             )
         if channels:
@@ -285,8 +285,8 @@ class Manager:
             return []
         configs = [_service_config(role) for role in roles]
         channels = [
-            connect(each.endpoints, settings=each.client_settings(), witness=its_witness)
-            for each, its_witness in zip(configs, (witness, None), strict=True)
+            connect(config.endpoints, settings=config.client_settings(), witness=its_witness)
+            for config, its_witness in zip(configs, (witness, None), strict=True)
         ]
         for channel in channels:
             stack.push_async_callback(channel.close)

@@ -88,9 +88,9 @@ class Audits:
         except AquiferError:
             self._last = None
             raise
-        for each in report.findings:
-            if each.is_error and each not in known:
-                logger.warning("audit_finding", code=each.code, finding=each.text)
+        for finding in report.findings:
+            if finding.is_error and finding not in known:
+                logger.warning("audit_finding", code=finding.code, finding=finding.text)
         self._record(report.findings)
         return [report] * len(callers)
 
@@ -101,18 +101,22 @@ class Audits:
         if failed := await asyncio.to_thread(_failures, survey):
             again = await asyncio.to_thread(_failures, survey := await self._survey(topic))
             failed = {
-                where: Unaccounted(*map(_common, each, again[where]))
-                for where, each in failed.items()
+                where: Unaccounted(*map(_common, unaccounted, again[where]))
+                for where, unaccounted in failed.items()
                 if where in again
             }
-        findings = (finding for where, each in failed.items() for finding in each.findings(where))
-        others = [] if topic else [each for source in self._others for each in source()]
+        findings = (
+            finding
+            for where, unaccounted in failed.items()
+            for finding in unaccounted.findings(where)
+        )
+        others = [] if topic else [finding for source in self._others for finding in source()]
         return AuditReport(
             findings=errors_first([*findings, *survey.findings, *others]),
             gaps=[
                 Gap(where.partition, lost.start, lost.stop)
-                for where, each in failed.items()
-                for lost in each.lost
+                for where, unaccounted in failed.items()
+                for lost in unaccounted.lost
             ],
             partitions=len(survey.evidence),
             started_s=started_s,
@@ -122,8 +126,8 @@ class Audits:
 def _failures(survey: Survey) -> dict[TopicIdPartition, Unaccounted]:
     return {
         where: result
-        for where, each in survey.evidence.items()
-        if any(result := audit_offsets(each))
+        for where, evidence in survey.evidence.items()
+        if any(result := audit_offsets(evidence))
     }
 
 

@@ -196,8 +196,8 @@ class RemoteLogManager:
             await self._scheduler.run_now(key) for key in sorted(keys) or [TaskKey(tip, kind)]
         ]
         return TaskOutcome(
-            actions=tuple(action for each in outcomes for action in each.actions),
-            more_work=any(each.more_work for each in outcomes),
+            actions=tuple(action for outcome in outcomes for action in outcome.actions),
+            more_work=any(outcome.more_work for outcome in outcomes),
         )
 
     async def pause_tasks(
@@ -249,12 +249,12 @@ class RemoteLogManager:
         """The partitions without a pause, copy lag or failing task, and lazily the state of the others."""
         failing, now_ms = self._scheduler.failing_partitions(), self._clock.now_ms()
         up_to_date, others = [], []
-        for each in self._registry.partitions(topic):
-            tip = each.topic_id_partition
-            if tip in failing or self._pauses.holds(tip) or lag_of(each, now_ms).segments:
-                others.append(each)
+        for partition in self._registry.partitions(topic):
+            tip = partition.topic_id_partition
+            if tip in failing or self._pauses.holds(tip) or lag_of(partition, now_ms).segments:
+                others.append(partition)
             else:
-                up_to_date.append(each)
+                up_to_date.append(partition)
         return up_to_date, map(self._view, others)
 
     def lag_by_topic(self) -> dict[str, CopyLag]:

@@ -42,7 +42,7 @@ class Deletions(Generic[_N]):
     def findings(self) -> list[Finding]:
         """One, if objects have stayed for several passes."""
         latest = self._passes - _REPORTED_AFTER_PASSES
-        kept = [each for each in self._failed.values() if each.first_pass <= latest]
+        kept = [failure for failure in self._failed.values() if failure.first_pass <= latest]
         if not kept:
             return []
         return [
@@ -68,9 +68,9 @@ class Deletions(Generic[_N]):
         """
         self._passes += 1
         wanted = set(names)
-        self._failed = {name: each for name, each in self._failed.items() if name in wanted}
+        self._failed = {name: failure for name, failure in self._failed.items() if name in wanted}
         again = list(self._failed)
-        new = iter(_batches([each for each in names if each not in self._failed]))
+        new = iter(_batches([name for name in names if name not in self._failed]))
 
         async def send_new() -> None:
             for batch in new:

@@ -98,16 +98,16 @@ class EpochCollector:
         is_free = cache(use.is_free)
         # The mirror goes first, so that an interrupted pass leaves a rebuild no entries without files.
         # An object that the store keeps is harmless, like one of an epoch that another partition uses.
-        objects = sorted(each for each in listing.objects if is_free(each.wal_epoch))
+        objects = sorted(mirrored for mirrored in listing.objects if is_free(mirrored.wal_epoch))
         await self.mirror_deletions.run(objects, partial(_delete_objects, mirror, listing))
-        files = sorted(each for each in listing.files if is_free(each.epoch))
+        files = sorted(file_id for file_id in listing.files if is_free(file_id.epoch))
         before = self.deleted_files
         try:
             await self.deletions.run(files, partial(self._delete_files, store, listing))
         finally:
             if deleted := self.deleted_files - before:
                 self._count(listing)
-                epochs = len({each.epoch for each in files})
+                epochs = len({file_id.epoch for file_id in files})
                 logger.info("wal_epochs_deleted", files=deleted, epochs=epochs)
 
     def _is_due(self, listing: _Listing, use: EpochUse) -> bool:
@@ -122,7 +122,7 @@ class EpochCollector:
             use=use,
             listed_s=self._clock.monotonic_s(),
             count=len(found) + len(objects),
-            files={each.id: each for each in found},
+            files={file.id: file for file in found},
             objects=set(objects),
         )
 
@@ -130,22 +130,22 @@ class EpochCollector:
         self, store: ListedFiles, listing: _Listing, batch: Sequence[WalFileId]
     ) -> Mapping[WalFileId, str]:
         left = await store.delete_each(batch)
-        for each in batch:
-            if each not in left:
-                del listing.files[each]
+        for file_id in batch:
+            if file_id not in left:
+                del listing.files[file_id]
                 self.deleted_files += 1
         return left
 
     def _count(self, listing: _Listing) -> None:
         files = listing.files.values()
         self.files = len(files)
-        self.size_bytes = sum(each.size_bytes for each in files)
-        self._oldest_ms = min((each.created_ms for each in files if each.created_ms), default=None)
+        self.size_bytes = sum(file.size_bytes for file in files)
+        self._oldest_ms = min((file.created_ms for file in files if file.created_ms), default=None)
 
 
 async def _delete_objects(
     mirror: ListedMirror, listing: _Listing, batch: Sequence[MirrorObject]
 ) -> Mapping[MirrorObject, str]:
     left = await mirror.delete_each(batch)
-    listing.objects.difference_update(each for each in batch if each not in left)
+    listing.objects.difference_update(mirrored for mirrored in batch if mirrored not in left)
     return left

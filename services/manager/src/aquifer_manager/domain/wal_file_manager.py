@@ -84,8 +84,8 @@ class WalFileManager:
         """Records the stored files that are missing from the catalog."""
         store = self._store_of((await self._catalog.summary()).cluster_id)
         stored = await store.scan()
-        known = {each.id async for each in self._catalog.files()}
-        unknown = (each for each in stored if each.id not in known)
+        known = {file.id async for file in self._catalog.files()}
+        unknown = (file for file in stored if file.id not in known)
         readers = (self._record(store, unknown) for _ in range(_FOOTERS_AT_ONCE))
         unreadable = 0
         for result in await asyncio.gather(*readers, return_exceptions=True):
@@ -138,12 +138,12 @@ class WalFileManager:
     async def _delete(self, store: StoredWal) -> None:
         async def delete(batch: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
             left = await store.delete_each(batch)
-            if gone := [each for each in batch if each not in left]:
+            if gone := [file_id for file_id in batch if file_id not in left]:
                 await self._catalog.remove(gone)
                 self.deleted_files += len(gone)
             return left
 
-        files = [each.id async for each in self._catalog.files(deletable=True)]
+        files = [file.id async for file in self._catalog.files(deletable=True)]
         before = self.deleted_files
         await self.deletions.run(files, delete)
         if deleted := self.deleted_files - before:

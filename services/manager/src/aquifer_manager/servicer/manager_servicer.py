@@ -205,7 +205,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)
-            gaps = [range(each.start_offset, each.end_offset) for each in request.gaps]
+            gaps = [range(gap.start_offset, gap.end_offset) for gap in request.gaps]
             outcome = await self._manager.scrub(
                 tip, deep=deep, heal=heal, discard_lost=request.discard_lost, gaps=gaps
             )
@@ -225,7 +225,9 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
             if request.HasField("segment_id")
             else None,
         )
-        return pb.ExplainResponse(explanations=[explanation_to_pb(each) for each in explanations])
+        return pb.ExplainResponse(
+            explanations=[explanation_to_pb(explanation) for explanation in explanations]
+        )
 
     async def PauseTasks(
         self, request: pb.PauseTasksRequest, context: Context

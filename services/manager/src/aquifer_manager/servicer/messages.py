@@ -157,12 +157,12 @@ def up_to_date_pages(
     """Large ones, because on a busy manager each message waits for a turn of the event loop."""
     for start in range(0, len(partitions), _UP_TO_DATE_A_MESSAGE):
         page = pb.ListPartitionsResponse()
-        for each in partitions[start : start + _UP_TO_DATE_A_MESSAGE]:
+        for partition in partitions[start : start + _UP_TO_DATE_A_MESSAGE]:
             page.up_to_date.add(
-                topic_id=str(each.topic_id_partition.topic_id),
-                partition=each.topic_id_partition.partition,
-                leader_epoch=each.leader_epoch,
-                leader=each.leader_broker_id is not None,
+                topic_id=str(partition.topic_id_partition.topic_id),
+                partition=partition.topic_id_partition.partition,
+                leader_epoch=partition.leader_epoch,
+                leader=partition.leader_broker_id is not None,
             )
         yield page
 

@@ -40,7 +40,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
         del context
-        queries = [log_query_from_pb(each) for each in request.logs]
+        queries = [log_query_from_pb(query) for query in request.logs]
         logs, size_bytes = [], 0
         for query in queries:
             logs.append(log_description_to_pb(query.topic_id_partition, self._logs.describe(query)))
@@ -76,19 +76,19 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             return pb.FindWalOffsetsResponse(files=map(str, sorted(log.references())[:_MAX_FILES]))
         found = log.offsets_in(set(map(WalFileId.parse, request.files)))
         return pb.FindWalOffsetsResponse(
-            gaps=[gap_to_pb(Gap(where.partition, each.start, each.stop)) for each in found]
+            gaps=[gap_to_pb(Gap(where.partition, offsets.start, offsets.stop)) for offsets in found]
         )
 
     async def EndHangingTransactions(
         self, request: pb.EndHangingTransactionsRequest, context: Context
     ) -> pb.EndHangingTransactionsResponse:
-        def is_meant(each: OpenTransaction) -> bool:
+        def is_meant(transaction: OpenTransaction) -> bool:
             return (
-                each.producer_id == request.producer_id
-                and request.topic in ("", each.partition.topic)
+                transaction.producer_id == request.producer_id
+                and request.topic in ("", transaction.partition.topic)
                 and (
                     not request.HasField("partition")
-                    or request.partition == each.partition.partition
+                    or request.partition == transaction.partition.partition
                 )
             )
 
@@ -158,16 +158,16 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         return pb.ListProducersBehindResponse(
             producers=[
                 pb.ProducerBehind(
-                    client_id=each.client_id,
-                    principal=each.principal,
-                    host=each.host,
-                    window_requests=each.window_requests,
-                    window_bytes=each.window_bytes,
-                    client_setting=each.client_setting,
-                    broker_setting=each.broker_setting,
-                    puts_per_second=each.puts_per_s,
+                    client_id=producer.client_id,
+                    principal=producer.principal,
+                    host=producer.host,
+                    window_requests=producer.window_requests,
+                    window_bytes=producer.window_bytes,
+                    client_setting=producer.client_setting,
+                    broker_setting=producer.broker_setting,
+                    puts_per_second=producer.puts_per_s,
                 )
-                for each in self._logs.producers_behind()
+                for producer in self._logs.producers_behind()
             ]
         )
 

@@ -36,7 +36,11 @@ class LogUsages:
 
     async def pages(self, topic: str) -> AsyncIterator[pb.ListLogUsageResponse]:
         """The logs of one topic, or of all. Other work runs between the pages, of which there is at least one."""
-        logs = [each.log for each in self._hosted() if topic in ("", each.topic_id_partition.topic)]
+        logs = [
+            partition.log
+            for partition in self._hosted()
+            if topic in ("", partition.topic_id_partition.topic)
+        ]
         cached_share = self._cached_share()
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
@@ -50,7 +54,9 @@ class LogUsages:
         """The cache's files mix partitions, so they are divided by the sizes of the diskless segments."""
         if self.cache is None or not self.cache.size_bytes:
             return 0
-        return self.cache.size_bytes / max(1, sum(_wal_bytes(each.log) for each in self._hosted()))
+        return self.cache.size_bytes / max(
+            1, sum(_wal_bytes(partition.log) for partition in self._hosted())
+        )
 
     def _add(self, page: pb.ListLogUsageResponse, log: Log, cached_share: float) -> None:
         where, config = log.topic_id_partition, log.config
@@ -76,4 +82,4 @@ class LogUsages:
 
 
 def _wal_bytes(log: Log) -> int:
-    return sum(each.logical_bytes for each in log.diskless.segments)
+    return sum(segment.logical_bytes for segment in log.diskless.segments)

@@ -101,22 +101,22 @@ class Verification:
         if log.lacks_leader_epochs:
             return False
         good, bad = await self._sort(await self._list(from_offset, end_offset))
-        accepted = [each.offsets for each in log.losses.gaps() if each.accepted]
+        accepted = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         wanted = range(max(from_offset, log.log_start_offset), end_offset)
-        missing = without([wanted], [*accepted, *(each.offsets for each in good)])
+        missing = without([wanted], [*accepted, *(listed.offsets for listed in good)])
         if missing:
             if not from_offset:  # Otherwise a segment that starts earlier may have them.
                 await self._repair(missing)
             return False
         self.is_lost = False
         log.losses.note_read(wanted)
-        self._discarded += [each.segment for each in bad if each.offsets.stop <= end_offset]
+        self._discarded += [listed.segment for listed in bad if listed.offsets.stop <= end_offset]
         while self._discarded:
             # It has to leave the store too, or a rebuild would record it again.
             await self._ports.manager.discard(self._discarded[-1], self._leader_epoch)
             self._discarded.pop()
-        unsettled = [*good[-1:], *(each for each in bad if each.offsets.stop > end_offset)]
-        self._seen_below = min((each.segment.start_offset for each in unsettled), default=0)
+        unsettled = [*good[-1:], *(listed for listed in bad if listed.offsets.stop > end_offset)]
+        self._seen_below = min((listed.segment.start_offset for listed in unsettled), default=0)
         self._seen_segments = len(good)
         return True
 
@@ -131,14 +131,17 @@ class Verification:
             aclosing(cast(AsyncGenerator[RemoteLogSegmentMetadata, None], listing)) as segments,
         ):
             finished = [
-                each
-                async for each in segments
-                if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-                and each.start_offset < end_offset
+                segment
+                async for segment in segments
+                if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+                and segment.start_offset < end_offset
             ]
         lineage = _lineage(log)
-        listed = (_Listed(each, _shared(each, lineage, log.log_start_offset)) for each in finished)
-        return [each for each in listed if each.offsets]
+        listed = (
+            _Listed(segment, _shared(segment, lineage, log.log_start_offset))
+            for segment in finished
+        )
+        return [candidate for candidate in listed if candidate.offsets]
 
     async def _sort(self, listed: Sequence[_Listed]) -> tuple[list[_Listed], list[_Listed]]:
         """The segments that count, and the others."""
@@ -147,10 +150,10 @@ class Verification:
         for start in range(0, len(listed), _AT_ONCE):
             some = listed[start : start + _AT_ONCE]
             results = await asyncio.gather(*map(self._counts, some), return_exceptions=True)
-            for each, counts in zip(some, results, strict=True):
+            for candidate, counts in zip(some, results, strict=True):
                 if isinstance(counts, BaseException):
                     raise counts
-                (good if counts else bad).append(each)
+                (good if counts else bad).append(candidate)
             if not (bad or self.is_lost):
                 self.offset = max(self.offset, some[-1].offsets.start)
         return good, bad
@@ -175,7 +178,8 @@ class Verification:
             log.losses.note_unreadable(self.offset, "the store lacks its segment")
         for local in log.rolled_segments(missing[0].start):
             if any(
-                each.start <= local.end_offset and local.base_offset < each.stop for each in missing
+                offsets.start <= local.end_offset and local.base_offset < offsets.stop
+                for offsets in missing
             ):
                 logger.warning(
                     "segment_copied_again", partition=str(where), base_offset=local.base_offset
@@ -191,8 +195,8 @@ class Verification:
 def _lineage(log: PartitionLog) -> dict[int, range]:
     """The offsets of each leader epoch."""
     entries = log.leader_epochs.entries
-    bounds = pairwise([*(each.start_offset for each in entries), log.log_end_offset])
-    return {each.epoch: range(*offsets) for each, offsets in zip(entries, bounds, strict=True)}
+    bounds = pairwise([*(entry.start_offset for entry in entries), log.log_end_offset])
+    return {entry.epoch: range(*offsets) for entry, offsets in zip(entries, bounds, strict=True)}
 
 
 def _shared(segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_start: int) -> range:
@@ -216,8 +220,8 @@ def _differs(log: PartitionLog, listed: _Listed) -> bool:
     """
     segment, offsets = listed
     if offsets.start < log.local_log_start_offset or any(
-        each.offsets[0] < offsets.stop and offsets.start < each.end_offset
-        for each in log.diskless.segments
+        segment.offsets[0] < offsets.stop and offsets.start < segment.end_offset
+        for segment in log.diskless.segments
     ):
         return False
     size_bytes = log.size_between(segment.start_offset, offsets.stop)

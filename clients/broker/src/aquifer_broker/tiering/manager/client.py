@@ -117,7 +117,7 @@ class ManagerClient:
             pb.HeartbeatRequest(
                 broker_id=self._broker_id,
                 incarnation=self._incarnation,
-                rolled=[convert.tip_to_pb(each) for each in rolled],
+                rolled=[convert.tip_to_pb(tip) for tip in rolled],
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
             deadline_s=_CALL_DEADLINE_S,
@@ -166,7 +166,7 @@ class ManagerClient:
             self._stub.StopPartitions,
             pb.StopPartitionsRequest(
                 broker_id=self._broker_id,
-                partitions=[convert.tip_to_pb(each) for each in partitions],
+                partitions=[convert.tip_to_pb(tip) for tip in partitions],
                 delete_remote=delete_remote,
             ),
             deadline_s=_CALL_DEADLINE_S,

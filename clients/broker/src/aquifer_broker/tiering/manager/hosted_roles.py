@@ -77,5 +77,5 @@ class HostedRoles:
 
 def _rewrite_config(config: LogConfig) -> RewriteConfig:
     return RewriteConfig(
-        **{each.name: getattr(config, each.name) for each in fields(RewriteConfig)}
+        **{field.name: getattr(config, field.name) for field in fields(RewriteConfig)}
     )

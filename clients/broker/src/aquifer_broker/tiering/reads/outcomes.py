@@ -30,8 +30,8 @@ class SegmentOutcomes:
 
     async def close(self) -> None:
         """Cancels the reads in flight."""
-        for each in self._reads.values():
-            each.cancel()
+        for read in self._reads.values():
+            read.cancel()
         await asyncio.gather(*self._reads.values(), return_exceptions=True)
 
     async def hidden(
@@ -44,9 +44,7 @@ class SegmentOutcomes:
         """
         aborted, undecided = await self._open_at_end(segment)
         later = (
-            each.start_offset
-            for each in log.losses.gaps()
-            if each.start_offset > segment.end_offset
+            gap.start_offset for gap in log.losses.gaps() if gap.start_offset > segment.end_offset
         )
         if not undecided or (gap_start := min(later, default=None)) is None:
             return aborted
@@ -60,8 +58,11 @@ class SegmentOutcomes:
         )
         if last is None or last.end_offset >= gap_start:
             return aborted  # No segment is lost there.
-        starts = {each.first_offset for each in chain(*await self._open_at_end(last))}
-        return [*aborted, *(each for each in undecided if each.first_offset in starts)]
+        starts = {transaction.first_offset for transaction in chain(*await self._open_at_end(last))}
+        return [
+            *aborted,
+            *(transaction for transaction in undecided if transaction.first_offset in starts),
+        ]
 
     async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
         """The read outlives a fetch that expires, and serves the next."""

@@ -107,7 +107,7 @@ class PlannedRuns:
         if not spans:
             return
         covered = bytes_left(plan.segment, plan.fetch_offset)
-        covered += sum(each.segment_size_bytes for each in plan.following)
+        covered += sum(segment.segment_size_bytes for segment in plan.following)
         run = _Run(
             asked=request,
             plan=replace(plan, following=()),
@@ -118,9 +118,9 @@ class PlannedRuns:
         tip = request.topic_id_partition
         now_s = self._now_s()
         others = [
-            each
-            for each in self._runs.pop(tip, ())
-            if now_s < each.until_s and each.spans[0].first_offset != spans[0].first_offset
+            other
+            for other in self._runs.pop(tip, ())
+            if now_s < other.until_s and other.spans[0].first_offset != spans[0].first_offset
         ]
         self._runs[tip] = [run, *others][:_RUNS_PER_PARTITION]
 

@@ -131,7 +131,11 @@ class TieredRemoteLog:
             aborted = _aborted(log, start, read) if committed else None
             if aborted is not None and read.part.may_have_transactions and self._outcomes:
                 hidden = await self._outcomes.hidden(log, read.plan.segment)
-                begun = (each for each in hidden if each.first_offset < read.part.end_offset)
+                begun = (
+                    transaction
+                    for transaction in hidden
+                    if transaction.first_offset < read.part.end_offset
+                )
                 aborted = distinct_transactions([*aborted, *begun])
             log.losses.note_read(range(request.fetch_offset, read.part.end_offset))
             return RemoteRead(records=_chain(pieces), aborted_transactions=aborted)
@@ -167,7 +171,7 @@ class TieredRemoteLog:
             return await self._read_in(request, epochs)
         except OffsetOutOfRangeError as error:
             entries = list(epochs.entries)
-            number = bisect_right(entries, offset, key=lambda each: each.start_offset)
+            number = bisect_right(entries, offset, key=lambda entry: entry.start_offset)
             if number == len(entries):
                 raise
             entries[number] = LeaderEpochEntry(entries[number].epoch, offset)
@@ -217,10 +221,10 @@ class TieredRemoteLog:
         assert self._metadata is not None
         remote = await find_remote_part(self._metadata, log.topic_id_partition)
         timestamps = {
-            each.max_timestamp_ms
-            for each in remote.finished
-            if each.end_offset >= log.log_start_offset
-            and each.start_offset < log.local_log_start_offset
+            segment.max_timestamp_ms
+            for segment in remote.finished
+            if segment.end_offset >= log.log_start_offset
+            and segment.start_offset < log.local_log_start_offset
         }
         return sorted(timestamps, reverse=True)
 
@@ -280,11 +284,14 @@ def _aborted(log: Log, start: int, read: ReadRecords) -> Sequence[AbortedTransac
     if not read.part.size_bytes:
         return []
     # As in a plan, so that a transaction found in both places counts once.
-    local = [replace(each, last_stable_offset=-1) for each in log.aborted_transactions(start, end)]
+    local = [
+        replace(transaction, last_stable_offset=-1)
+        for transaction in log.aborted_transactions(start, end)
+    ]
     return [
-        each
-        for each in dict.fromkeys((*read.plan.aborted, *local))
-        if each.last_offset >= start and each.first_offset < end
+        transaction
+        for transaction in dict.fromkeys((*read.plan.aborted, *local))
+        if transaction.last_offset >= start and transaction.first_offset < end
     ]
 
 

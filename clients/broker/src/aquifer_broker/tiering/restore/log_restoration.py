@@ -158,7 +158,11 @@ class LogRestoration:
             RemoteStorageUnavailableError: Remote storage does not respond; nothing was changed.
         """
         remote = await find_remote_part(self._metadata, log.topic_id_partition)
-        older = [each for each in remote.finished if each.start_offset < log.local_log_start_offset]
+        older = [
+            segment
+            for segment in remote.finished
+            if segment.start_offset < log.local_log_start_offset
+        ]
         below = RemotePart(
             finished=older,
             newest_epoch=remote.newest_epoch,
@@ -234,11 +238,11 @@ async def _restart_after_loss(
     The producers are unknown. That reveals no aborted record, because each earlier segment has the outcomes of its transactions.
     """
     start = min(remote.start_offset, end_offset)
-    earlier = [each for each in remote.finished if each.start_offset < end_offset]
+    earlier = [segment for segment in remote.finished if segment.start_offset < end_offset]
     epochs = [
-        each
-        for each in epochs_named_by(earlier)
-        if each.epoch <= epoch and each.start_offset < end_offset
+        entry
+        for entry in epochs_named_by(earlier)
+        if entry.epoch <= epoch and entry.start_offset < end_offset
     ]
     if not epochs or epochs[-1].epoch < epoch:
         epochs.append(LeaderEpochEntry(epoch, end_offset - 1 if epochs else start))
@@ -271,4 +275,6 @@ def continues(log: PartitionLog, remote: RemotePart) -> bool:
 
 def _last_record_epoch(segment: RemoteLogSegmentMetadata) -> int:
     starts = segment.segment_leader_epochs
-    return max((each for each in starts if starts[each] <= segment.end_offset), default=min(starts))
+    return max(
+        (epoch for epoch in starts if starts[epoch] <= segment.end_offset), default=min(starts)
+    )

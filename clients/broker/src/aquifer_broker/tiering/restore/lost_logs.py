@@ -98,7 +98,7 @@ class LostLogs:
         """Confirms the logs that remote storage has nothing to add to; the others must be restored."""
         awaited = self._partitions.awaited.logs()
         errors = await self._for_each(
-            [each for each in awaited if each.topic_id_partition not in self._lost],
+            [waiting for waiting in awaited if waiting.topic_id_partition not in self._lost],
             self._compare_one,
         )
         if errors:
@@ -136,12 +136,12 @@ class LostLogs:
 
     async def _restore(self) -> None:
         awaited = self._partitions.awaited
-        self._lost.intersection_update(each.topic_id_partition for each in awaited.logs())
+        self._lost.intersection_update(waiting.topic_id_partition for waiting in awaited.logs())
         errors = await self._for_each(
-            [each for each in awaited.logs() if self._is_ready(each)], self._restore_one
+            [waiting for waiting in awaited.logs() if self._is_ready(waiting)], self._restore_one
         )
         errors += await self._for_each(
-            [each for each in self._partitions.replicas() if _lacks_epochs(each)],
+            [replica for replica in self._partitions.replicas() if _lacks_epochs(replica)],
             self._complete_one,
         )
         if errors:

@@ -89,8 +89,8 @@ class ReleasedTails:
                 request = pb.ListWalFilesRequest(with_pins=True)
                 responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_DEADLINE_S)
                 async with aclosing(responses):
-                    files = [file_from_pb(each.file) async for each in responses]
-                shared.append({each.id: each.partitions for each in files})
+                    files = [file_from_pb(response.file) async for response in responses]
+                shared.append({file.id: file.partitions for file in files})
         return shared[0]
 
     async def _exists(self, file: WalFileId) -> bool:

@@ -75,15 +75,17 @@ async def find_remote_part(
             # Every implementation is an async generator, which has to be closed in time.
             listing = cast(Any, metadata.list_remote_log_segments(topic_id_partition))
             async with aclosing(listing):
-                listed: list[RemoteLogSegmentMetadata] = [each async for each in listing]
+                listed: list[RemoteLogSegmentMetadata] = [segment async for segment in listing]
             recorded_start = await metadata.earliest_log_offset(topic_id_partition)
     except TimeoutError as error:
         raise _unanswered(f"metadata of {topic_id_partition}") from error
     return RemotePart(
         finished=[
-            each for each in listed if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            segment
+            for segment in listed
+            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
         ],
-        newest_epoch=max((max(each.segment_leader_epochs) for each in listed), default=-1),
+        newest_epoch=max((max(segment.segment_leader_epochs) for segment in listed), default=-1),
         recorded_start=recorded_start,
     )
 
@@ -119,8 +121,8 @@ async def fetch_leader_epochs(
     ]
     if first is not None:
         # The checkpoint begins at the log start of its time, and segments from the trash can be older.
-        same = (each for each in named if each.epoch == first.epoch)
-        checkpoint = [min([first, *same], key=lambda each: each.start_offset), *checkpoint[1:]]
+        same = (entry for entry in named if entry.epoch == first.epoch)
+        checkpoint = [min([first, *same], key=lambda entry: entry.start_offset), *checkpoint[1:]]
     return LeaderEpochCache([*older, *checkpoint]).entries
 
 
@@ -138,7 +140,7 @@ async def fetch_lineage(
     if epochs[0].start_offset <= log_start_offset:
         return epochs
     listed = await find_remote_part(metadata, last.topic_id_partition)
-    older = [each for each in listed.finished if _reach(each) < _reach(last)]
+    older = [segment for segment in listed.finished if _reach(segment) < _reach(last)]
     return await fetch_leader_epochs(storage, last, [*older, last])
 
 

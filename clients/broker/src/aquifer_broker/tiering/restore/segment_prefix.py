@@ -134,7 +134,9 @@ class SegmentPrefix:
                 async with asyncio.timeout(_CALL_TIMEOUT_S):
                     pieces = self._storage.fetch_records(segment, offset, _READ_BYTES)
                     data = b"".join([piece async for piece in pieces])
-                batches = [each for each in iter_batches(data) if each.last_offset <= last_offset]
+                batches = [
+                    batch for batch in iter_batches(data) if batch.last_offset <= last_offset
+                ]
                 if not batches:
                     break
                 for batch in batches:

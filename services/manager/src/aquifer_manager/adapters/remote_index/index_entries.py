@@ -22,8 +22,8 @@ def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], in
     """Entries before the first one that is damaged or truncated, and where they end."""
     found: list[tuple[int, RemoteLogIndexEntry]] = []
     with suppress(CorruptIndexError):
-        for each in decode_entries(log):
-            found.append(each)  # noqa: PERF402  what came before the damaged one stays
+        for entry in decode_entries(log):
+            found.append(entry)  # noqa: PERF402  what came before the damaged one stays
     return found, len(found) * REMOTE_LOG_INDEX_ENTRY_BYTES
 
 

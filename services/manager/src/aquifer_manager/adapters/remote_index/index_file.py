@@ -224,9 +224,9 @@ class IndexFile:
 
     def _from(self, number: int) -> Iterator[CoveredSegment]:
         """Segments by their number in the file."""
-        for each in range(number, len(self._first_offsets)) if number >= 0 else ():
-            start = self._positions[each]
-            data = self._read(self._segments, start, self._positions[each + 1] - start)
+        for index in range(number, len(self._first_offsets)) if number >= 0 else ():
+            start = self._positions[index]
+            data = self._read(self._segments, start, self._positions[index + 1] - start)
             for head in self._all_records(data):
                 yield _covered(data, head)
 

@@ -254,7 +254,7 @@ class CopyRun:
 
     async def _notify_broker(self) -> None:
         """Report the highest remote offset to the broker."""
-        copied = max(each.segment.end_offset for each in self._flights if each.committed)
+        copied = max(flight.segment.end_offset for flight in self._flights if flight.committed)
         if copied > self._reported_offset and self._parts.registry.is_current(self._assignment):
             self._work.reported_s = self._parts.clock.monotonic_s()
             await self._parts.logs.report_highest_offset(self._assignment, copied)
@@ -266,7 +266,7 @@ class CopyRun:
         Raises:
             Exception: the error of the oldest failed copy.
         """
-        failures = [each.error for each in self._flights if each.error is not None]
+        failures = [flight.error for flight in self._flights if flight.error is not None]
         failure = failures[0] if failures else self._failure
         try:
             if any(flight.committed for flight in self._flights):

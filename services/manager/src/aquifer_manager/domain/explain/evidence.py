@@ -32,7 +32,7 @@ _REASONS: Final = {
 
 def reason_of_error(error_reason: str, otherwise: WhyReason) -> WhyReason:
     """The explanation that corresponds to an error's reason."""
-    return {each.value: reason for each, reason in _REASONS.items()}.get(error_reason, otherwise)
+    return {cause.value: reason for cause, reason in _REASONS.items()}.get(error_reason, otherwise)
 
 
 def next_run(task: TaskState) -> str:

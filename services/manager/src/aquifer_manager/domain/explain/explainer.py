@@ -73,8 +73,8 @@ class Explainer:
         """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and pending rewrites."""
         evidence = await self._collect_evidence(tip, MostOverdue())
         local = _oldest_local(evidence)
-        unfinished = [each for each in evidence.chosen() if each.state is not _FINISHED]
-        oldest = [each for each in evidence.chosen() if each.state is _FINISHED]
+        unfinished = [segment for segment in evidence.chosen() if segment.state is not _FINISHED]
+        oldest = [segment for segment in evidence.chosen() if segment.state is _FINISHED]
         answers = _local_explanations(evidence, lambda segment: segment in local)
         answers += _remote_explanations(evidence, [*unfinished, *oldest])
         log = evidence.log
@@ -155,9 +155,9 @@ class Explainer:
             tasks={state.key.type: state for state in self._scheduler.states(keys)},
             pauses=self._pauses.of(tip),
             failing={
-                each.segment.segment_id.id: each
-                for each in self._failures.failing()
-                if each.segment.topic_id_partition == tip
+                failure.segment.segment_id.id: failure
+                for failure in self._failures.failing()
+                if failure.segment.topic_id_partition == tip
             },
             retention=retention,
             copy_abandoned_after_ms=self._expiration.copy_abandoned_after_ms,
@@ -226,7 +226,7 @@ def _oldest_local(evidence: Evidence) -> list[LocalSegment]:
         return []
     highest = evidence.highest_remote_offset()
     segments = list(local_segments(evidence.log))
-    alone = [each for each in segments if each.active or each.end_offset > highest]
+    alone = [segment for segment in segments if segment.active or segment.end_offset > highest]
     return [segments[0], alone[0]]
 
 

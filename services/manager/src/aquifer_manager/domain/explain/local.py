@@ -191,15 +191,15 @@ def _on_its_way(
     work = evidence.work
     if work is None:
         return None
-    stored = [each.metadata.start_offset for each in work.uncommitted.values()]
+    stored = [copy.metadata.start_offset for copy in work.uncommitted.values()]
     if segment.start_offset in stored:
         text = "it is uploaded, but not yet committed in metadata"
         return _explanation(segment, WhyReason.COPY_UNCONFIRMED, text)
-    if segment.start_offset in (each.start_offset for each in work.stored.values()):
+    if segment.start_offset in (copy.start_offset for copy in work.stored.values()):
         text = "it is uploaded, and will be committed after all older segments"
         return _explanation(segment, WhyReason.BEHIND_OLDER_SEGMENTS, text)
     under_way = work.in_progress - work.failed.keys()
-    uploads = [each.start_offset for key, each in work.begun.items() if key in under_way]
+    uploads = [copy.start_offset for key, copy in work.begun.items() if key in under_way]
     if segment.start_offset in uploads:
         return _explanation(segment, WhyReason.COPYING, "it is being uploaded")
     return None

@@ -75,7 +75,7 @@ class ReadExplainer:
         except AquiferError as error:
             reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
             return _explanation(offset, reason, error.message, error=error)
-        by_state = {each.state: each for each in listing.chosen}
+        by_state = {candidate.state: candidate for candidate in listing.chosen}
         for state, reason in _LACKING:
             if state in by_state:
                 segment = by_state[state]

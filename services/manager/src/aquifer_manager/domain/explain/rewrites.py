@@ -65,7 +65,7 @@ async def explain_rewrites(
 
 
 def _amount(stretches: Sequence[Stretch]) -> str:
-    count = sum(len(each.segments) for each in stretches)
+    count = sum(len(stretch.segments) for stretch in stretches)
     return f"{count} segment{'s' * (count != 1)} ({as_bytes(size_of(stretches))})"
 
 

@@ -80,7 +80,9 @@ class AbortedTransactions:
                         raise
                     chosen.update(dict.fromkeys(known))
                     break
-                entries = [each for each in decode_entries(data) if each.last_offset <= last_offset]
+                entries = [
+                    entry for entry in decode_entries(data) if entry.last_offset <= last_offset
+                ]
                 found, complete = collect_aborted(
                     entries, fetch_offset, await self._upper_bound(search)
                 )

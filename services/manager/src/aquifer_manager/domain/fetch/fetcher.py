@@ -349,9 +349,9 @@ class FetchService:
 def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegmentMetadata]:
     """A run without the segments that its epoch's leader wrote after the lineage left that epoch."""
     first, *following = run.segments
-    later = (each.start_offset for each in request.lineage if each.epoch > request.leader_epoch)
+    later = (entry.start_offset for entry in request.lineage if entry.epoch > request.leader_epoch)
     end = min(later, default=None)
-    return [first, *(each for each in following if end is None or each.start_offset < end)]
+    return [first, *(segment for segment in following if end is None or segment.start_offset < end)]
 
 
 def _last_offset(request: FetchRequest, segment: RemoteLogSegmentMetadata, plan: FetchPlan) -> int:

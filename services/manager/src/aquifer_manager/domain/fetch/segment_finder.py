@@ -125,7 +125,7 @@ class SegmentFinder:
             return self._metadata.find_segment_for_timestamp(tip, lineage, timestamp_ms, min_offset)
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
-            entries = [LeaderEpochEntry(*each) for each in lineage.items()]
+            entries = [LeaderEpochEntry(*entry) for entry in lineage.items()]
             _check(index, entries, min_offset)
             found = index.find_by_timestamp(timestamp_ms, min_offset)
             return _known(index, found, local_log_start_offset)
@@ -163,7 +163,7 @@ class SegmentFinder:
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int
     ) -> RemoteLogSegmentMetadata | None:
         """Searches each epoch, starting with the offset's."""
-        ends = [each.start_offset for each in lineage[1:]]
+        ends = [entry.start_offset for entry in lineage[1:]]
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
                 continue

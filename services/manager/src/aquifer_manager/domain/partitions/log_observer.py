@@ -73,8 +73,8 @@ class LogObserver:
         """Page through all uncopied segments; a long outage leaves more than one page."""
         found: dict[TopicIdPartition, LogDescription] = {}
         queries = [
-            _page(each.topic_id_partition, _next_offset(each.work.copied_offset))
-            for each in assignments
+            _page(assignment.topic_id_partition, _next_offset(assignment.work.copied_offset))
+            for assignment in assignments
         ]
         while queries:
             logs = await self._brokers.logs_at(address).describe_logs(queries)

@@ -58,5 +58,5 @@ async def segment_pages(
         last = page[-1].start_offset
         # Several copies may begin at one offset.
         seen = seen if last == start_offset else set()
-        seen |= {each.segment_id.id for each in page if each.start_offset == last}
+        seen |= {segment.segment_id.id for segment in page if segment.start_offset == last}
         start_offset = last

@@ -137,7 +137,7 @@ class PartitionWork:
         """Records the latest description of the log."""
         self.observed, self.observed_at_ms = log, now_ms
         reaches = self.highest_remote_offset
-        waiting = (each.base_offset for each in log.segments if each.end_offset > reaches)
+        waiting = (segment.base_offset for segment in log.segments if segment.end_offset > reaches)
         oldest = next(waiting, None)
         if oldest is None:
             self.lagging = None
@@ -153,16 +153,16 @@ class PartitionWork:
         for segment_id, segment in list(self.begun.items()):
             if segment_id not in self.in_progress and segment.end_offset <= reported:
                 del self.begun[segment_id]
-        unreported = [each for each in self.begun.values() if each.end_offset > reported]
-        is_gapless = any(each.start_offset <= reported + 1 for each in unreported)
+        unreported = [copy for copy in self.begun.values() if copy.end_offset > reported]
+        is_gapless = any(copy.start_offset <= reported + 1 for copy in unreported)
         if self.copied_offset is None or (self.copied_offset > reported and not is_gapless):
             # Another manager copied data that the broker is unaware of; its size is unknown.
             return 0
-        return max(0, log.local_only_bytes - sum(each.segment_size_bytes for each in unreported))
+        return max(0, log.local_only_bytes - sum(copy.segment_size_bytes for copy in unreported))
 
     def knows_all_copies(self, log: LogDescription, highest_end_offset: int) -> bool:
         """Whether all copies up to this point were made here or are known to the broker."""
-        ends = [each.end_offset for each in self.begun.values()]
+        ends = [copy.end_offset for copy in self.begun.values()]
         return highest_end_offset <= max([log.highest_remote_offset, *ends])
 
     def note_copied(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int) -> None:

@@ -28,7 +28,7 @@ class Coverage:
     def epoch_at(self, offset: int) -> int | None:
         """The leader epoch that wrote an offset."""
         entries = reversed(self.lineage)
-        return next((each.epoch for each in entries if each.start_offset <= offset), None)
+        return next((entry.epoch for entry in entries if entry.start_offset <= offset), None)
 
 
 @dataclass(slots=True, kw_only=True)

@@ -213,9 +213,9 @@ class RemoteIndexes:
     async def _follow_replacements(self) -> None:
         now_s = self._clock.monotonic_s()
         due = [
-            each
-            for each in self._partitions.values()
-            if now_s - each.compared_s >= _COMPARE_INTERVAL_S
+            partition
+            for partition in self._partitions.values()
+            if now_s - partition.compared_s >= _COMPARE_INTERVAL_S
         ]
         if self._summaries is None or not due:
             return

@@ -24,7 +24,7 @@ async def changed_generations(
     changed = []
     for start in range(0, len(partitions), MAX_SUMMARIES):
         some = partitions[start : start + MAX_SUMMARIES]
-        known = [(each.topic_id_partition, each.version) for each in some]
+        known = [(partition.topic_id_partition, partition.version) for partition in some]
         for partition, summary in zip(some, await metadata.partition_summaries(known), strict=True):
             if summary is not None and summary.generation != partition.generation:
                 changed.append((partition, summary.generation))
@@ -39,17 +39,17 @@ async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPar
     """Drops the entries from the first one that a rewritten segment has replaced."""
     async with closing(listed_segments(metadata, partition.topic_id_partition)) as listing:
         rewritten = [
-            each
-            async for each in listing
-            if each.generation and each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            segment
+            async for segment in listing
+            if segment.generation and segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
         ]
     await partition.use(partial(_cut, rewritten))
 
 
 def _cut(rewritten: Sequence[RemoteLogSegmentMetadata], index: RemoteIndex) -> None:
-    for each in rewritten:
-        offset = max(each.start_offset, index.start_offset or 0)
-        found = index.find_by_offset(offset) if offset <= each.end_offset else None
-        if found is not None and found.metadata.segment_id != each.segment_id:
+    for segment in rewritten:
+        offset = max(segment.start_offset, index.start_offset or 0)
+        found = index.find_by_offset(offset) if offset <= segment.end_offset else None
+        if found is not None and found.metadata.segment_id != segment.segment_id:
             index.cut(offset)
             return

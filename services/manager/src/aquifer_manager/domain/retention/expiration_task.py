@@ -137,7 +137,9 @@ class ExpirationTask:
         log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
         deletable, kept = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
-        ordered = sorted(deletable, key=lambda each: self._deletion.last_failure_ms(each.metadata))
+        ordered = sorted(
+            deletable, key=lambda candidate: self._deletion.last_failure_ms(candidate.metadata)
+        )
         chosen = ordered[: self._segments_per_run]
         actions, failures = await self._delete_all(assignment, chosen)
         failures += kept
@@ -255,7 +257,7 @@ class ExpirationTask:
 
 
 def _goes_by_size(plan: RetentionPlan) -> bool:
-    return any(each.reason is RetentionReason.RETENTION_SIZE for each in plan.candidates)
+    return any(candidate.reason is RetentionReason.RETENTION_SIZE for candidate in plan.candidates)
 
 
 def _action(candidate: RetentionCandidate) -> TaskAction:

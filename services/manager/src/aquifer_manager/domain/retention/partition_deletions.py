@@ -56,8 +56,8 @@ class PartitionDeletions:
         try:
             await asyncio.gather(*marks)
         finally:
-            for each in marks:
-                each.cancel()
+            for task in marks:
+                task.cancel()
             await asyncio.gather(*marks, return_exceptions=True)
         await self.look()
 

@@ -50,7 +50,7 @@ class Backlog:
     @property
     def due(self) -> Sequence[Stretch]:
         """What the next run reads."""
-        return self.compaction or [each for group in self.merges for each in group]
+        return self.compaction or [stretch for group in self.merges for stretch in group]
 
     def is_due(self, time_ms: int, now_ms: int) -> bool:
         """Whether a time has come. If not, it is a time to look again."""
@@ -70,12 +70,14 @@ def plan_rewrites(
     """Plans for a partition's segments in all states, ordered by start offset."""
     backlog = Backlog(log=log, limits=limits, stretches=find_stretches(listed, log))
     unfinished = [
-        each for each in listed if each.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        segment
+        for segment in listed
+        if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
     ]
     backlog.abandoned = [
-        each
-        for each in unfinished
-        if each.rewrite and each.state is RemoteLogSegmentState.COPY_SEGMENT_STARTED
+        segment
+        for segment in unfinished
+        if segment.rewrite and segment.state is RemoteLogSegmentState.COPY_SEGMENT_STARTED
     ]
     if may_merge:
         _plan_merges(backlog)
@@ -84,7 +86,7 @@ def plan_rewrites(
         _plan_compaction(backlog, now_ms)
     if backlog.compaction:
         backlog.undeleted = [
-            each for each in unfinished if each.start_offset < backlog.compaction[-1].stop
+            segment for segment in unfinished if segment.start_offset < backlog.compaction[-1].stop
         ]
     return backlog
 
@@ -97,8 +99,8 @@ def _plan_merges(backlog: Backlog) -> None:
             at += 1
             continue
         fitting = limits.fitting(stretches, at, limits.merge_span_ms)
-        run = list(takewhile(lambda each: _is_small(each, limits, level), fitting))  # noqa: B023
-        peers = [number for number, each in enumerate(run) if each.rewrite.merges == level]
+        run = list(takewhile(lambda stretch: _is_small(stretch, limits, level), fitting))  # noqa: B023
+        peers = [number for number, stretch in enumerate(run) if stretch.rewrite.merges == level]
         can_grow = at + len(run) == len(stretches)
         if len(peers) >= FAN_IN:
             group = run[: peers[-1] + 1]
@@ -120,7 +122,7 @@ def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
         stretch.is_in_lineage
         and stretch.rewrite.merges <= max_merges
         and stretch.size_bytes <= limits.max_bytes // FAN_IN
-        and not any(each.is_compacted for each in stretch.segments)
+        and not any(segment.is_compacted for segment in stretch.segments)
     )
 
 
@@ -147,28 +149,28 @@ def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
     """By the rules of Kafka's LogCleanerManager."""
     config = backlog.limits.config
     clean = list(
-        takewhile(lambda each: each.is_in_lineage and not each.is_dirty, backlog.stretches)
+        takewhile(lambda stretch: stretch.is_in_lineage and not stretch.is_dirty, backlog.stretches)
     )
     backlog.waiting, backlog.copies_wanted = backlog.stretches[len(clean) :], 1
     dirty = []
-    for each in backlog.waiting:
-        if not each.is_in_lineage:
-            backlog.foreign = each.start
+    for stretch in backlog.waiting:
+        if not stretch.is_in_lineage:
+            backlog.foreign = stretch.start
             break
         lag_ms = config.min_compaction_lag_ms
-        if lag_ms and not backlog.is_due(each.newest_ms + lag_ms, now_ms):
+        if lag_ms and not backlog.is_due(stretch.newest_ms + lag_ms, now_ms):
             break
-        dirty.append(each)
+        dirty.append(stretch)
     deadlines = [
-        each.rewrite.next_horizon_ms for each in clean if each.rewrite.next_horizon_ms >= 0
+        stretch.rewrite.next_horizon_ms for stretch in clean if stretch.rewrite.next_horizon_ms >= 0
     ]
-    deadlines += [_written_ms(each) + backlog.limits.compaction_lag_ms for each in dirty]
+    deadlines += [_written_ms(stretch) + backlog.limits.compaction_lag_ms for stretch in dirty]
     covered = clean + dirty
     if (
         backlog.is_due(min(deadlines, default=LONG_MAX), now_ms)
         or size_of(dirty) >= max(1, size_of(covered) * config.min_cleanable_dirty_ratio)
         # The last round ran out of memory for keys here.
-        or any(each.rewrite.compacted_below for each in dirty[:1])
+        or any(stretch.rewrite.compacted_below for stretch in dirty[:1])
     ):
         backlog.compaction = covered
 
@@ -176,5 +178,6 @@ def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
 def _written_ms(stretch: Stretch) -> int:
     """A timestamp in the future must not put off compaction."""
     return min(
-        stretch.rewrite.oldest_timestamp_ms, *(each.event_timestamp_ms for each in stretch.segments)
+        stretch.rewrite.oldest_timestamp_ms,
+        *(segment.event_timestamp_ms for segment in stretch.segments),
     )

@@ -50,7 +50,7 @@ class Inputs:
         self, stretches: Sequence[Stretch], from_offset: int
     ) -> AsyncGenerator[list[RecordBatch], None]:
         """Verified batches that reach an offset, each once and in order, a few MB at a time."""
-        for offsets, segment in (piece for each in stretches for piece in each.pieces()):
+        for offsets, segment in (piece for stretch in stretches for piece in stretch.pieces()):
             rest, size_bytes = b"", segment.segment_size_bytes
             for position in range(0, size_bytes, _READ_BYTES):
                 end = min(position + _READ_BYTES, size_bytes)
@@ -77,7 +77,7 @@ class Inputs:
         for offsets, segment in stretch.pieces():
             if not segment.txn_index_empty:
                 entries = decode_entries(await self._index(segment, IndexType.TRANSACTION) or b"")
-                aborted += (each for each in entries if each.last_offset in offsets)
+                aborted += (entry for entry in entries if entry.last_offset in offsets)
         snapshot = await self.at_end(stretch, IndexType.PRODUCER_SNAPSHOT)
         return Transactions(
             aborted=aborted,
@@ -90,9 +90,13 @@ class Inputs:
 
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
         """The highest `SegmentRewrite.erased_after` in their manifests."""
-        compacted = [each for one in stretches for each in one.segments if each.is_compacted]
-        stored = [(await self._storage.describe_segment(each)).metadata for each in compacted]
-        return max((each.rewrite.erased_after for each in stored if each.rewrite), default=0)
+        compacted = [
+            segment for one in stretches for segment in one.segments if segment.is_compacted
+        ]
+        stored = [(await self._storage.describe_segment(segment)).metadata for segment in compacted]
+        return max(
+            (segment.rewrite.erased_after for segment in stored if segment.rewrite), default=0
+        )
 
     async def _index(
         self, segment: RemoteLogSegmentMetadata, index_type: IndexType

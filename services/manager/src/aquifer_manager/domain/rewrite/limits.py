@@ -59,20 +59,20 @@ class Limits:
         """The most adjacent stretches from this index on that fit in one segment; at least one."""
         chosen: list[Stretch] = []
         size_bytes, oldest_ms, newest_ms, epochs = 0, LONG_MAX, -1, set[int]()
-        for each in stretches[first : first + _MAX_INPUTS]:
-            size_bytes += each.size_bytes
-            oldest_ms = min(oldest_ms, each.rewrite.oldest_timestamp_ms)
-            newest_ms = max(newest_ms, each.newest_ms)
-            epochs.update(*(segment.segment_leader_epochs for segment in each.segments))
+        for stretch in stretches[first : first + _MAX_INPUTS]:
+            size_bytes += stretch.size_bytes
+            oldest_ms = min(oldest_ms, stretch.rewrite.oldest_timestamp_ms)
+            newest_ms = max(newest_ms, stretch.newest_ms)
+            epochs.update(*(segment.segment_leader_epochs for segment in stretch.segments))
             if chosen and not (
-                each.start == chosen[-1].stop
-                and each.stop - chosen[0].start <= INT_MAX
+                stretch.start == chosen[-1].stop
+                and stretch.stop - chosen[0].start <= INT_MAX
                 and size_bytes <= self.max_bytes
                 and newest_ms - oldest_ms <= span_ms
                 and len(epochs) <= _MAX_EPOCHS
             ):
                 break
-            chosen.append(each)
+            chosen.append(stretch)
         return chosen
 
 

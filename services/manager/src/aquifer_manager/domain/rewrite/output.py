@@ -38,7 +38,7 @@ class Output:
         self.size_bytes = 0
         self.is_changed = False
         self._file = file
-        self._aborted = {each.last_offset: each for each in aborted}
+        self._aborted = {transaction.last_offset: transaction for transaction in aborted}
         self._indexes = IndexBuilder(inputs[0].start, index_interval_bytes)
 
     def add(self, batches: Iterable[RecordBatch], rule: BatchRule | None) -> None:
@@ -56,14 +56,14 @@ class Output:
         self, rewrite: SegmentRewrite, broker_id: int, now_ms: int
     ) -> RemoteLogSegmentMetadata:
         """Under a new id. It has all offsets and leader epochs of the inputs, whatever records are left."""
-        segments = [each for stretch in self.inputs for each in stretch.segments]
+        segments = [segment for stretch in self.inputs for segment in stretch.segments]
         epochs: dict[int, int] = {}
-        for each in segments:
-            epochs = {**each.segment_leader_epochs, **epochs}
-        newest_ms = max(each.newest_ms for each in self.inputs)
+        for segment in segments:
+            epochs = {**segment.segment_leader_epochs, **epochs}
+        newest_ms = max(stretch.newest_ms for stretch in self.inputs)
         if self.is_changed and self._indexes.max_timestamp_ms >= 0:
             newest_ms = self._indexes.max_timestamp_ms
-        oldest_ms = min(each.rewrite.oldest_timestamp_ms for each in self.inputs)
+        oldest_ms = min(stretch.rewrite.oldest_timestamp_ms for stretch in self.inputs)
         return RemoteLogSegmentMetadata(
             segment_id=RemoteLogSegmentId.generate(segments[0].topic_id_partition),
             start_offset=self.inputs[0].start,

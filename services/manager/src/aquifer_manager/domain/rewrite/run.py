@@ -56,26 +56,26 @@ class RewriteRun:
         self._tip = backlog.log.topic_id_partition
         self._log_start = backlog.log.log_start_offset
         self._generation = max(
-            (each.generation for stretch in backlog.stretches for each in stretch.segments),
+            (segment.generation for stretch in backlog.stretches for segment in stretch.segments),
             default=0,
         )
 
     async def merge(self, group: Sequence[Stretch]) -> None:
         """Joins adjacent stretches. Every batch that reaches the log start keeps its bytes."""
         with self._span("merge segments", group), self._parts.scratch() as file:
-            transactions = [await self._inputs.transactions(each) for each in group]
+            transactions = [await self._inputs.transactions(stretch) for stretch in group]
             _check_outcomes(group, transactions)
             output = await self._write(group, transactions, file, None)
-            merges = max(each.rewrite.merges for each in group) + (len(group) > 1)
+            merges = max(stretch.rewrite.merges for stretch in group) + (len(group) > 1)
             rewrite = group[0].rewrite if len(group) == 1 else SegmentRewrite()
             await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
 
     async def compact(self, stretches: Sequence[Stretch]) -> None:
         """One round. Oldest first, so that a value is gone before its tombstone, and data before its marker."""
         with self._span("compact", stretches):
-            transactions = [await self._inputs.transactions(each) for each in stretches]
+            transactions = [await self._inputs.transactions(stretch) for stretch in stretches]
             batches = await self._index(stretches, transactions)
-            stretches = [each for each in stretches if each.start < batches.end_offset]
+            stretches = [stretch for stretch in stretches if stretch.start < batches.end_offset]
             at = 0
             while at < len(stretches):
                 group = self._limits.fitting(stretches, at, self._limits.compaction_span_ms)
@@ -94,16 +94,19 @@ class RewriteRun:
                 reason=ErrorReason.OFFSET_CONSTRAINT,
             )
         snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
-        producers = [each.entry for each in decode_producers(snapshot)] if snapshot else []
+        producers = [producer.entry for producer in decode_producers(snapshot)] if snapshot else []
         clock = self._parts.clock
         now_ms = expiry_time_ms(clock)
         batches = BatchFilter(
             end_offset=end,
             aborted=(
-                entry for each in transactions for entry in (*each.aborted, *_aborted_later(each))
+                entry
+                for known in transactions
+                for entry in (*known.aborted, *_aborted_later(known))
             ),
             producers={
-                each.producer_id: (each.producer_epoch, each.last_offset) for each in producers
+                producer.producer_id: (producer.producer_epoch, producer.last_offset)
+                for producer in producers
             },
             now_ms=now_ms,
             # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
@@ -111,7 +114,7 @@ class RewriteRun:
             + max(0, clock.now_ms() - now_ms),
         )
         await asyncio.to_thread(batches.index, (), start, self._parts.buffer_bytes)
-        dirty = [each for each in stretches if each.stop > start]
+        dirty = [stretch for stretch in stretches if stretch.stop > start]
         async with closing(self._inputs.batches(dirty, max(start, self._log_start))) as read:
             async for some in read:
                 await asyncio.to_thread(batches.index_more, some, start)
@@ -127,7 +130,7 @@ class RewriteRun:
             output = await self._write(group, transactions, file, batches.filter)
             rewrite = replace(
                 group[0].rewrite,
-                merges=max(each.rewrite.merges for each in group),
+                merges=max(stretch.rewrite.merges for stretch in group),
                 compacted_below=min(batches.end_offset, group[-1].stop),
                 next_horizon_ms=-1
                 if batches.next_horizon_ms == LONG_MAX
@@ -146,8 +149,8 @@ class RewriteRun:
     ) -> Output:
         aborted = (
             entry
-            for each in transactions
-            for entry in each.aborted
+            for known in transactions
+            for entry in known.aborted
             if entry.last_offset >= self._log_start
         )
         output = Output(group, aborted, file, self._limits.config.index_interval_bytes)
@@ -172,7 +175,7 @@ class RewriteRun:
         rewrite = replace(rewrite, deleted_below=self._log_start, erased_after=erased_after)
         replacement = Replacement(
             output=output.metadata(rewrite, leader.broker_id, parts.clock.now_ms()),
-            input_ids=[each.segment_id.id for stretch in group for each in stretch.segments],
+            input_ids=[segment.segment_id.id for stretch in group for segment in stretch.segments],
             leader_epoch=leader.leader_epoch,
             compacts=kind is ActionKind.COMPACTED,
         )
@@ -191,7 +194,11 @@ class RewriteRun:
 
 def first_dirty_offset(stretches: Sequence[Stretch]) -> int:
     """Where the last round ended."""
-    dirty = (max(each.start, each.rewrite.compacted_below) for each in stretches if each.is_dirty)
+    dirty = (
+        max(stretch.start, stretch.rewrite.compacted_below)
+        for stretch in stretches
+        if stretch.is_dirty
+    )
     return next(dirty, stretches[-1].stop)
 
 
@@ -209,18 +216,20 @@ def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transact
             if known.open_at_end is None:
                 bounds.append(stretch.start)
             else:
-                bounds += (each.first_offset for each in known.open_at_end.undecided)
+                bounds += (transaction.first_offset for transaction in known.open_at_end.undecided)
     return min(bounds)
 
 
 def _check_outcomes(group: Sequence[Stretch], transactions: Sequence[Transactions]) -> None:
     """A merge keeps only the last snapshot, so an abort must not be known from an earlier one alone."""
     kept = [
-        *(entry for each in transactions for entry in each.aborted),
+        *(entry for of_stretch in transactions for entry in of_stretch.aborted),
         *_aborted_later(transactions[-1]),
     ]
-    known = {(each.producer_id, each.first_offset) for each in kept}
-    for entry in (entry for each in transactions[:-1] for entry in _aborted_later(each)):
+    known = {(abort.producer_id, abort.first_offset) for abort in kept}
+    for entry in (
+        entry for of_stretch in transactions[:-1] for entry in _aborted_later(of_stretch)
+    ):
         if (entry.producer_id, entry.first_offset) not in known:
             raise PreconditionError(
                 f"offsets {group[0].start}-{group[-1].stop - 1} are not merged, because the marker of the transaction"

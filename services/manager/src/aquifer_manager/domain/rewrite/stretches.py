@@ -28,25 +28,25 @@ class Stretch:
     @cached_property
     def size_bytes(self) -> int:
         """Of all its segments."""
-        return sum(each.segment_size_bytes for each in self.segments)
+        return sum(segment.segment_size_bytes for segment in self.segments)
 
     @cached_property
     def newest_ms(self) -> int:
         """The timestamp by which it expires."""
-        return max(each.age_mark_ms for each in self.segments)
+        return max(segment.age_mark_ms for segment in self.segments)
 
     @cached_property
     def rewrite(self) -> SegmentRewrite:
         """What holds for all of it. Overlapping copies count as neither compacted nor free of deleted records."""
         known = [
-            each.rewrite or SegmentRewrite(oldest_timestamp_ms=each.age_mark_ms)
-            for each in self.segments
+            segment.rewrite or SegmentRewrite(oldest_timestamp_ms=segment.age_mark_ms)
+            for segment in self.segments
         ]
         if len(known) == 1:
             return known[0]
         return SegmentRewrite(
-            merges=max(each.merges for each in known),
-            oldest_timestamp_ms=min(each.oldest_timestamp_ms for each in known),
+            merges=max(rewrite.merges for rewrite in known),
+            oldest_timestamp_ms=min(rewrite.oldest_timestamp_ms for rewrite in known),
         )
 
     @property
@@ -57,9 +57,9 @@ class Stretch:
     def pieces(self) -> list[tuple[range, RemoteLogSegmentMetadata]]:
         """Its offsets in order, each with the segment to read them from: the one of the latest generation."""
         pieces: list[tuple[range, RemoteLogSegmentMetadata]] = []
-        for each in sorted(self.segments, key=lambda each: -each.generation):
-            whole = range(each.start_offset, each.end_offset + 1)
-            pieces += [(rest, each) for rest in without([whole], [taken for taken, _ in pieces])]
+        for segment in sorted(self.segments, key=lambda segment: -segment.generation):
+            whole = range(segment.start_offset, segment.end_offset + 1)
+            pieces += [(rest, segment) for rest in without([whole], [taken for taken, _ in pieces])]
         return sorted(pieces, key=lambda piece: piece[0].start)
 
 
@@ -68,22 +68,24 @@ def find_stretches(
 ) -> list[Stretch]:
     """Those that are released and have records at or above the log start. `listed` is ordered by start offset."""
     found: list[Stretch] = []
-    for each in listed:
-        if each.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
+    for segment in listed:
+        if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
             continue
-        is_deleted = each.end_offset < log.log_start_offset
-        is_valid = is_deleted or last_offset_in(each, log.leader_epochs) == each.end_offset
-        stretch = Stretch([each], each.start_offset, each.end_offset + 1, is_valid)
+        is_deleted = segment.end_offset < log.log_start_offset
+        is_valid = is_deleted or last_offset_in(segment, log.leader_epochs) == segment.end_offset
+        stretch = Stretch([segment], segment.start_offset, segment.end_offset + 1, is_valid)
         if found and found[-1].stop > stretch.start:
             last = found.pop()
             stop = max(last.stop, stretch.stop)
             stretch = Stretch(
-                [*last.segments, each], last.start, stop, last.is_in_lineage and is_valid
+                [*last.segments, segment], last.start, stop, last.is_in_lineage and is_valid
             )
         found.append(stretch)
-    return [each for each in found if log.log_start_offset < each.stop <= log.released_offset]
+    return [
+        stretch for stretch in found if log.log_start_offset < stretch.stop <= log.released_offset
+    ]
 
 
 def size_of(stretches: Iterable[Stretch]) -> int:
     """Their bytes."""
-    return sum(each.size_bytes for each in stretches)
+    return sum(stretch.size_bytes for stretch in stretches)

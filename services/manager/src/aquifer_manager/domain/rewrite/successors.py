@@ -58,15 +58,17 @@ class Successors:
         Raises:
             AquiferError: Metadata or the store did not respond.
         """
-        replaced = [each.metadata for each in candidates if is_replaced(each.metadata)]
+        replaced = [
+            candidate.metadata for candidate in candidates if is_replaced(candidate.metadata)
+        ]
         held = await self._held(replaced, log_start_offset)
         kept = {
-            each.segment_id: _only_copy(each, missing)
-            for each in replaced
-            if (missing := without([offsets_of(each, log_start_offset)], held))
-            and await seen_in_store(self._storage, each)
+            segment.segment_id: _only_copy(segment, missing)
+            for segment in replaced
+            if (missing := without([offsets_of(segment, log_start_offset)], held))
+            and await seen_in_store(self._storage, segment)
         }
-        free = [each for each in candidates if each.metadata.segment_id not in kept]
+        free = [candidate for candidate in candidates if candidate.metadata.segment_id not in kept]
         return free, list(kept.values())
 
     async def _held(
@@ -74,17 +76,22 @@ class Successors:
     ) -> list[range]:
         if not (wanted := list(filter(None, (offsets_of(x, log_start_offset) for x in replaced)))):
             return []
-        tip, stop = replaced[0].topic_id_partition, max(each.stop for each in wanted)
+        tip, stop = replaced[0].topic_id_partition, max(offsets.stop for offsets in wanted)
         successors = []
         async with closing(listed_segments(self._metadata, tip)) as listing:
-            async for each in listing:
-                if each.start_offset >= stop:
+            async for segment in listing:
+                if segment.start_offset >= stop:
                     break
-                if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
-                    each.start_offset < one.stop and one.start <= each.end_offset for one in wanted
+                if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
+                    segment.start_offset < one.stop and one.start <= segment.end_offset
+                    for one in wanted
                 ):
-                    successors.append(each)
-        return [offsets_of(each) for each in successors if await seen_in_store(self._storage, each)]
+                    successors.append(segment)
+        return [
+            offsets_of(successor)
+            for successor in successors
+            if await seen_in_store(self._storage, successor)
+        ]
 
 
 def _only_copy(segment: RemoteLogSegmentMetadata, offsets: Sequence[range]) -> AquiferError:

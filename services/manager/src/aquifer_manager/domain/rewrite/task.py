@@ -83,7 +83,7 @@ class RewriteTask:
         limits = Limits.of(config.rewrite, effective_retention(config, self._overrides))
         log = await self._logs.describe(assignment)
         async with closing(listed_segments(self._metadata, tip)) as listing:
-            listed = [each async for each in listing]
+            listed = [segment async for segment in listing]
         now_ms = expiry_time_ms(self._parts.clock)
         backlog = await asyncio.to_thread(
             plan_rewrites, listed, log, limits, now_ms, may_merge=self.may_merge
@@ -112,8 +112,8 @@ class RewriteTask:
         copied_segments, copied_offset = work.copied_segments, work.copied_offset or 0
         work.rewrite_wait = None
         backlog, obstacle = await self.survey(assignment)
-        for each in backlog.abandoned:
-            await self._parts.replacer.roll_back(each)
+        for output in backlog.abandoned:
+            await self._parts.replacer.roll_back(output)
         work.rewrite_blocked_ms = (work.rewrite_blocked_ms or now_ms) if obstacle else None
         if obstacle:
             _check_not_stuck(assignment, backlog, obstacle, now_ms)

@@ -16,7 +16,7 @@ class Coverage:
 
     def __init__(self, segment: RemoteLogSegmentMetadata) -> None:
         self.segment = segment
-        self._open = {epoch: [each] for epoch, each in segment.epoch_ranges().items()}
+        self._open = {epoch: [offsets] for epoch, offsets in segment.epoch_ranges().items()}
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
         """Subtracts another stored segment, if it is finished. One of an earlier generation may have records that were removed since."""
@@ -42,7 +42,7 @@ class Coverage:
             open_ranges = [(max(first, log_start_offset), last) for first, last in ranges]
             if epoch in local:
                 open_ranges = _without(open_ranges, local[epoch])
-            left += [each for each in open_ranges if each[0] <= each[1]]
+            left += [offsets for offsets in open_ranges if offsets[0] <= offsets[1]]
         return left
 
 
@@ -50,8 +50,10 @@ class Coverages:
     """Coverage of several segments by others, which are fed in start offset order."""
 
     def __init__(self, segments: Iterable[RemoteLogSegmentMetadata]) -> None:
-        self._of = {each.segment_id.id: Coverage(each) for each in segments}
-        self._later = deque(sorted(self._of.values(), key=lambda each: each.segment.start_offset))
+        self._of = {segment.segment_id.id: Coverage(segment) for segment in segments}
+        self._later = deque(
+            sorted(self._of.values(), key=lambda coverage: coverage.segment.start_offset)
+        )
         self._reached: list[Coverage] = []
         self.any_noted = False
 
@@ -67,7 +69,7 @@ class Coverages:
         if not self._reached:
             return
         self._reached = [
-            each for each in self._reached if each.segment.end_offset >= other.start_offset
+            reached for reached in self._reached if reached.segment.end_offset >= other.start_offset
         ]
         for coverage in self._reached:
             coverage.note(other)

@@ -38,8 +38,8 @@ async def is_stored(storage: RemoteStorageManager, segment: RemoteLogSegmentMeta
     tip = segment.topic_id_partition
     prefix = f"{_prefix(tip)}{segment.start_offset:020d}-"
     async with closing(_stored(storage, tip, prefix)) as stored:
-        async for each in stored:
-            if each.segment_id == segment.segment_id:
+        async for candidate in stored:
+            if candidate.segment_id == segment.segment_id:
                 return True
     return False
 
@@ -59,9 +59,9 @@ class _Listed:
         if start_offset > self._start_offset:
             self._start_offset, self._ids = start_offset, set()
             while await self._is_ahead() and self._ahead[0].start_offset <= start_offset:
-                each = self._ahead.popleft()
-                if each.start_offset == start_offset:
-                    self._ids.add(each.segment_id.id)
+                listed = self._ahead.popleft()
+                if listed.start_offset == start_offset:
+                    self._ids.add(listed.segment_id.id)
         return start_offset == self._start_offset and segment.segment_id.id in self._ids
 
     async def _is_ahead(self) -> bool:
@@ -75,9 +75,9 @@ async def _stored(
 ) -> AsyncIterator[RemoteLogSegmentMetadata]:
     try:
         async with closing(storage.list_stored_segments(prefix)) as listing:
-            async for each in listing:
-                if each.metadata.topic_id_partition == tip:
-                    yield each.metadata
+            async for stored in listing:
+                if stored.metadata.topic_id_partition == tip:
+                    yield stored.metadata
     except CorruptDataError as error:
         # Raised after all valid manifests. Corrupt segments that metadata knows are checked
         # individually.

@@ -18,14 +18,14 @@ def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list
     if segment.is_compacted:
         return []
     return [
-        each
-        for each in log.segments
+        local
+        for local in log.segments
         if (
             shared := range(
-                max(each.base_offset, wanted.start), min(each.end_offset + 1, wanted.stop)
+                max(local.base_offset, wanted.start), min(local.end_offset + 1, wanted.stop)
             )
         )
-        and each.end_offset < log.last_stable_offset
+        and local.end_offset < log.last_stable_offset
         and _within(shared, log.lineage()) == _within(shared, segment.segment_leader_epochs)
     ]
 
@@ -34,11 +34,11 @@ def replaces(
     copies: Sequence[RolledSegment], segment: RemoteLogSegmentMetadata, log_start_offset: int
 ) -> bool:
     """Whether the copies have all its records. Fewer bytes for the same offsets mean that the leader has lost or compacted some."""
-    held = [range(each.base_offset, each.end_offset + 1) for each in copies]
+    held = [range(copy.base_offset, copy.end_offset + 1) for copy in copies]
     if not copies or without([offsets_of(segment, log_start_offset)], held):
         return False
     is_cut = copies[0].base_offset > segment.start_offset
-    return is_cut or sum(each.size_bytes for each in copies) >= segment.segment_size_bytes
+    return is_cut or sum(copy.size_bytes for copy in copies) >= segment.segment_size_bytes
 
 
 def _within(offsets: range, epochs: Mapping[int, int]) -> dict[int, int]:

@@ -205,9 +205,9 @@ class ScrubRepair:
             raise UnavailableError("its leader has its records but cannot copy them yet; retry")
         if not (sources.is_whole or parts):
             return False
-        for each in sources.replaced:
-            await self._replaced.copy(assignment, each)
-            self._log("missing_segment_copied_again", segment, f"from {each.segment_id.id}")
+        for original in sources.replaced:
+            await self._replaced.copy(assignment, original)
+            self._log("missing_segment_copied_again", segment, f"from {original.segment_id.id}")
         for local in sources.local:
             key = TaskKey(tip, TaskType.SCRUB)
             await self._limits.wait(key, assignment.broker_id, local.size_bytes)
@@ -231,7 +231,7 @@ class ScrubRepair:
         local = local_copies(log, segment)
         if replaces(local, segment, log.log_start_offset):
             return _Sources(log=log, local=local, replaced=[], is_whole=True)
-        rest = without(rest, (range(each.base_offset, each.end_offset + 1) for each in local))
+        rest = without(rest, (range(rolled.base_offset, rolled.end_offset + 1) for rolled in local))
         unrolled = max([log.local_log_start_offset, *(x.end_offset + 1 for x in log.segments)])
         return _Sources(
             log=log,
@@ -272,10 +272,10 @@ class ScrubRepair:
     async def _is_finished(self, segment: RemoteLogSegmentMetadata) -> bool:
         tip, start_offset = segment.topic_id_partition, segment.start_offset
         async with closing(listed_segments(self._metadata, tip, start_offset)) as listed:
-            async for each in listed:
-                if each.segment_id == segment.segment_id:
-                    return each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-                if each.start_offset > start_offset:
+            async for other in listed:
+                if other.segment_id == segment.segment_id:
+                    return other.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+                if other.start_offset > start_offset:
                     break
         return False
 

@@ -40,23 +40,26 @@ class ReplacedCopies:
         async with closing(
             listed_segments(self._metadata, lost.topic_id_partition, lost.start_offset)
         ) as listing:
-            listed = [each async for each in listing]
+            listed = [segment async for segment in listing]
         inputs = await self._seen(
             [
-                each
-                for each in listed
-                if is_replaced(each)
-                and lost.start_offset <= each.start_offset <= each.end_offset <= lost.end_offset
+                segment
+                for segment in listed
+                if is_replaced(segment)
+                and lost.start_offset
+                <= segment.start_offset
+                <= segment.end_offset
+                <= lost.end_offset
             ]
         )
         newer = [x for x in listed if x.state is _FINISHED and x.generation > lost.generation]
         later = await self._seen(newer) if inputs and lost.is_compacted else []
         outdated = outdated_segments(inputs)
         return [
-            each
-            for each in inputs
-            if each.segment_id.id not in outdated
-            and not any(has_outlived(each, other, [lost]) for other in later)
+            segment
+            for segment in inputs
+            if segment.segment_id.id not in outdated
+            and not any(has_outlived(segment, other, [lost]) for other in later)
         ]
 
     async def copy(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> None:
@@ -93,7 +96,9 @@ class ReplacedCopies:
     async def _seen(
         self, segments: Sequence[RemoteLogSegmentMetadata]
     ) -> list[RemoteLogSegmentMetadata]:
-        return [found for each in segments if (found := await seen_in_store(self._storage, each))]
+        return [
+            found for segment in segments if (found := await seen_in_store(self._storage, segment))
+        ]
 
     async def _index(self, segment: RemoteLogSegmentMetadata, kind: IndexType) -> bytes | None:
         try:

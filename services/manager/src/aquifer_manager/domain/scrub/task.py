@@ -104,12 +104,14 @@ class ScrubTask:
             log = await self._healing.leader_log(tip)
             actions = await self._extra(unlisted, coverages, log, gaps)
             actions += [
-                await self._healing.advise(each, coverages.of(each.segment.segment_id.id))
-                for each in suspects
+                await self._healing.advise(finding, coverages.of(finding.segment.segment_id.id))
+                for finding in suspects
             ]
-            actions = [await self._noted_if_readable(each) for each in actions]
+            actions = [await self._noted_if_readable(action) for action in actions]
             if heal:
-                actions = [await self._healed(each, discard_lost=discard_lost) for each in actions]
+                actions = [
+                    await self._healed(action, discard_lost=discard_lost) for action in actions
+                ]
         more = not all_listed or checked.to_offset is not None
         return TaskOutcome(actions=tuple(actions), more_work=more)
 
@@ -155,8 +157,8 @@ class ScrubTask:
         self, tip: TopicIdPartition, unlisted: list[RemoteLogSegmentMetadata], checked: _Checked
     ) -> tuple[list[TaskAction], Coverages]:
         """Findings whose segments are still finished in metadata, and the coverage of intact segments."""
-        suspects = {each.segment.segment_id.id: each for each in checked.findings}
-        coverages = Coverages([*unlisted, *(each.segment for each in checked.findings)])
+        suspects = {finding.segment.segment_id.id: finding for finding in checked.findings}
+        coverages = Coverages([*unlisted, *(finding.segment for finding in checked.findings)])
         still: set[KafkaUuid] = set()
         if not suspects and not unlisted:
             return [], coverages
@@ -167,7 +169,7 @@ class ScrubTask:
                         still.add(segment.segment_id.id)
                 elif checked.to_offset is None or segment.start_offset <= checked.to_offset:
                     coverages.note(segment)
-        return [each for key, each in suspects.items() if key in still], coverages
+        return [finding for key, finding in suspects.items() if key in still], coverages
 
     async def _extra(
         self,
@@ -183,8 +185,7 @@ class ScrubTask:
                 self._metadata, segment, coverage, log, any_listed=coverages.any_noted
             )
             if reason is ExtraReason.NOT_IN_METADATA and any(
-                each.start <= segment.end_offset and segment.start_offset < each.stop
-                for each in gaps
+                gap.start <= segment.end_offset and segment.start_offset < gap.stop for gap in gaps
             ):
                 reason = ExtraReason.MAY_BE_THE_ONLY_COPY
             if reason is not None:
@@ -198,7 +199,7 @@ class ScrubTask:
                     )
                 )
         # Skip segments deleted since the listing.
-        return [each for each in found if await is_stored(self._storage, each.segment)]
+        return [finding for finding in found if await is_stored(self._storage, finding.segment)]
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
         try:
@@ -270,17 +271,17 @@ class ScrubTask:
         tip = segment.topic_id_partition
         coverage, any_listed = Coverage(segment), False
         async with closing(listed_segments(self._metadata, tip)) as listing:
-            async for each in listing:
-                if each.segment_id == segment.segment_id:
+            async for other in listing:
+                if other.segment_id == segment.segment_id:
                     return _without_remedy(finding, "it is now in metadata")
-                if each.start_offset > segment.end_offset:
+                if other.start_offset > segment.end_offset:
                     any_listed = True
                     break
-                if each.state is not _FINISHED or each.end_offset < segment.start_offset:
+                if other.state is not _FINISHED or other.end_offset < segment.start_offset:
                     any_listed = True
-                elif await self._check(each, deep=False) is None:
+                elif await self._check(other, deep=False) is None:
                     any_listed = True
-                    coverage.note(each)
+                    coverage.note(other)
         log = await self._healing.leader_log(tip)
         reason = await classify_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
         if reason is None or not reason.proven:
