@@ -1,1 +1,1 @@
-"""Restoring the cluster from its manifest, and resuming expiration afterwards."""
+"""Rebuilds the metadata from the object store, scrubs topics and restores from the trash. Start with `procedure`."""

@@ -37,7 +37,7 @@ _DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
 _REMOVE: Final = "remove"
 _PARTITION_DELETED: Final = "PARTITION_DELETED"
 _PROOF_MS: Final = 1_000
-"""How long Kafka's word holds."""
+"""How long Kafka's confirmation that a topic is no longer tiered is trusted."""
 _GIVE_UP: Final = "give up the records up to their last offset with kafka-delete-records.sh"
 
 
@@ -52,7 +52,7 @@ async def scrub_apache(
 
     Raises:
         InvalidRequestError: a loss is to be accepted.
-        PreconditionError: something is to be healed on the word of another cluster, or of none.
+        PreconditionError: healing needs a confirmation that the topic's own cluster has not given.
         AquiferError: every partition failed.
     """
     topic, view = found
@@ -69,22 +69,22 @@ async def scrub_apache(
         )
     logs = logs_of(topic, partition)
     answers, failed = await in_turn(logs, lambda log: _scrub(session, topic, log, options))
-    findings = [each for answer in answers for each in answer.findings]
+    findings = [finding for answer in answers for finding in answer.findings]
     if options.heal:
         findings = await _heal(session, nodes, topic, findings)
     own = [
-        replace(each, topics=[replace(topic, logs=logs)])
-        for each in view.clusters
-        if each.cluster_id == topic.cluster_id
+        replace(cluster, topics=[replace(topic, logs=logs)])
+        for cluster in view.clusters
+        if cluster.cluster_id == topic.cluster_id
     ]
     audit = await audit_apache(session, nodes, Apache(clusters=own), topic.name)
     errors = [(log.where.partition, error) for log, error in failed]
     return Scrubbed(
         findings=findings,
-        errors=errors + [each for answer in answers for each in answer.errors],
+        errors=errors + [error for answer in answers for error in answer.errors],
         truncated=(),
         audit=audit.findings,
-        other_plugin_segments=sum(each.other_plugin_segments for each in answers),
+        other_plugin_segments=sum(answer.other_plugin_segments for answer in answers),
         lost_remedy=f"Restore the objects, or {_GIVE_UP}.",
     )
 
@@ -93,20 +93,24 @@ async def _scrub(
     session: Session, topic: ApacheTopic, log: ApacheLog, options: ScrubOptions
 ) -> Scrubbed:
     where = log.where
-    # The store first: a segment is in metadata before it has objects.
+    # The store is listed first, because a segment is in metadata before it has objects.
     prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
-    stored = [each.metadata for each in await stored_segments(session, prefix, options.timeout_s)]
+    stored = [
+        segment.metadata for segment in await stored_segments(session, prefix, options.timeout_s)
+    ]
     listed = await read_segments(session.metadata, where)
-    known = {each.segment_id.id for each in listed}
-    findings = [await _extra(session, each) for each in stored if each.segment_id.id not in known]
-    checked = [each for each in listed if each.state == FINISHED]
+    known = {segment.segment_id.id for segment in listed}
+    findings = [
+        await _extra(session, segment) for segment in stored if segment.segment_id.id not in known
+    ]
+    checked = [segment for segment in listed if segment.state == FINISHED]
     if topic.is_left:
         checked = []
-        findings += [_removable(each, _PARTITION_DELETED) for each in listed]
+        findings += [_removable(segment, _PARTITION_DELETED) for segment in listed]
     outcomes = await verify_segments(session, checked, lambda *_: None, shallow=options.shallow)
-    findings += [await _damaged(session, each) for each in outcomes.results if each.findings]
+    findings += [await _damaged(session, result) for result in outcomes.results if result.findings]
     return Scrubbed(
-        findings=[(where.partition, each) for each in findings if each is not None],
+        findings=[(where.partition, finding) for finding in findings if finding is not None],
         errors=[(where.partition, error) for _, error in outcomes.errors],
         truncated=(),
         other_plugin_segments=len(outcomes.of_another_plugin),
@@ -123,7 +127,7 @@ async def _damaged(session: Session, verified: Verified) -> TaskAction:
 
 
 async def _extra(session: Session, segment: _Segment) -> TaskAction | None:
-    """For a stored segment that metadata does not list."""
+    """Returns the finding for a stored segment that metadata does not list; None if it was added or deleted meanwhile."""
     events = (await session.metadata.get_segment_history(segment_id=segment.segment_id)).events
     if events and events[-1].to_state != _DELETED:
         return None
@@ -147,35 +151,35 @@ async def _heal(
 ) -> list[tuple[int, TaskAction]]:
     """Removes what is proven unwanted. Newest first, so that Kafka finds no hole if it tiers the topic again meanwhile."""
     checked_ms = None
-    for _, each in reversed(findings):
-        if each.remedy != _REMOVE:
+    for _, finding in reversed(findings):
+        if finding.remedy != _REMOVE:
             continue
-        now_ms, segment = SystemClock().now_ms(), each.segment
-        is_listed = each.reason == _PARTITION_DELETED
+        now_ms, segment = SystemClock().now_ms(), finding.segment
+        is_listed = finding.reason == _PARTITION_DELETED
         if is_listed and (checked_ms is None or not 0 <= now_ms - checked_ms < _PROOF_MS):
             await _require_unwanted(session, nodes, topic)
             checked_ms = SystemClock().now_ms()
         if is_listed:
             if await is_of_another_plugin(session, segment):
-                each.detail = (
+                finding.detail = (
                     "another plugin wrote it; delete its objects from that plugin's bucket"
                 )
-            await _move(session, segment, _DELETING)
+            await _set_state(session, segment, _DELETING)
         await session.storage.delete_log_segment_data(metadata=segment)
         if is_listed:
-            await _move(session, segment, _DELETED)
-        each.healed = True
+            await _set_state(session, segment, _DELETED)
+        finding.healed = True
     return list(findings)
 
 
 async def _require_unwanted(
     session: Session, nodes: cluster_pb2.ClusterSnapshot, topic: ApacheTopic
 ) -> None:
-    """Only the topic's own cluster can say that it is deleted, or no longer tiered."""
+    """Raises unless the topic's own cluster confirms that the topic is deleted or no longer tiered."""
     view = await read_apache(session, nodes, topic.name, logs=False)
     owned = view.asked.topics if view.asked and view.asked.cluster_id == topic.cluster_id else ()
     if now := next(
-        (each for each in owned if each.topic_id == topic.topic_id and each.is_left), None
+        (other for other in owned if other.topic_id == topic.topic_id and other.is_left), None
     ):
         async with connect_to_apache(session, nodes) as kafka:
             is_owner = kafka is not None and kafka.cluster_id == topic.cluster_id
@@ -192,7 +196,7 @@ async def _require_unwanted(
     )
 
 
-async def _move(session: Session, segment: _Segment, state: int) -> None:
+async def _set_state(session: Session, segment: _Segment, state: int) -> None:
     update = segment_pb2.RemoteLogSegmentMetadataUpdate(
         segment_id=segment.segment_id,
         event_timestamp_ms=SystemClock().now_ms(),

@@ -1,4 +1,4 @@
-"""What a recovery reads from and writes to."""
+"""The clients through which a recovery reads and writes."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ class StoredFiles(Protocol):
     """The WAL files of one namespace."""
 
     async def scan(self) -> Sequence[WalFile]:
-        """Lists them, without their partitions."""
+        """Lists the files, without their partitions."""
 
     async def partitions(self, file: WalFileId) -> Sequence[TopicIdPartition]:
         """The partitions in a file's footer."""
@@ -38,7 +38,7 @@ async def _no_lineages(_: object) -> Lineages:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Clients:
-    """`mirror_of` takes a cluster id, and `files_of` a WAL namespace."""
+    """The services that a recovery uses. `mirror_of` takes a cluster id, and `files_of` a WAL namespace."""
 
     metadata: Metadata
     storage: Storage
@@ -49,7 +49,7 @@ class Clients:
 
     @classmethod
     def of(cls, session: Session) -> Self:
-        """Those of a session's services."""
+        """Returns the clients of a session's services."""
         metadata, storage = session.metadata, session.storage
         return cls(
             metadata=metadata,

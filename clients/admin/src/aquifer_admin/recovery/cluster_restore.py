@@ -33,10 +33,10 @@ class ClusterRestore:
     Attributes:
         written_ms: When the manifest was written; None if there is no readable one.
         corrupt: Sequence numbers of newer manifests that could not be read.
-        hand_overs: Those of conversions that the store has.
-        damage: Describes the ones that could not be read.
-        ownership: Of each topic id that has segments in the store.
-        read_only: The storage service is, so this is a rehearsal.
+        hand_overs: The stored records of topics that were converted to coordinated ones.
+        damage: Describes the hand-overs that could not be read.
+        ownership: The ownership of each topic id that has segments in the store.
+        read_only: The storage service is read-only, so this is a rehearsal.
     """
 
     options: recovery_pb2.RestoreClusterRequest
@@ -57,9 +57,9 @@ class ClusterRestore:
     ) -> list[segment_pb2.StoredSegment]:
         """The segments that are not known to be another cluster's."""
         return [
-            each
-            for each in segments
-            if self.ownership.get(each.metadata.segment_id.topic_id_partition.topic_id)
+            segment
+            for segment in segments
+            if self.ownership.get(segment.metadata.segment_id.topic_id_partition.topic_id)
             is not Ownership.FOREIGN
         ]
 
@@ -70,14 +70,15 @@ class ClusterRestore:
         retention_ms = self.result.retention_ms.get(topic_id, _DEFAULT_RETENTION_MS)
         cutoff_ms = time.time() * 1000 - retention_ms
         return sum(
-            retention_ms >= 0 and each.metadata.max_timestamp_ms < cutoff_ms for each in segments
+            retention_ms >= 0 and segment.metadata.max_timestamp_ms < cutoff_ms
+            for segment in segments
         )
 
     async def require_stopped(self, metadata: Metadata, storage: Storage) -> None:
         """Returns once the cluster is known not to run on another database.
 
         Raises:
-            PreconditionError: It does.
+            PreconditionError: The cluster is running.
         """
         state = await metadata.recovery_state()
         # With brokers on this database the restore itself is refused, and names them.
@@ -131,8 +132,8 @@ class ClusterRestore:
             yield self.options
             for part in split_manifest(self.data):
                 yield recovery_pb2.RestoreClusterRequest(data=part)
-            for each in self.hand_overs:
-                yield recovery_pb2.RestoreClusterRequest(hand_over=each.encode())
+            for hand_over in self.hand_overs:
+                yield recovery_pb2.RestoreClusterRequest(hand_over=hand_over.encode())
 
         return await metadata.restore_cluster(requests(), max(metadata.timeout_s, _MIN_TIMEOUT_S))
 
@@ -160,8 +161,9 @@ async def await_newer_manifest(
             if listing is None or listing.read_only:
                 break
             if any(
-                each.cluster_id == state.cluster_id and each.sequence > state.manifest_sequence
-                for each in listing.manifests
+                manifest.cluster_id == state.cluster_id
+                and manifest.sequence > state.manifest_sequence
+                for manifest in listing.manifests
             ):
                 return True
             await asyncio.sleep(0.25)
@@ -189,7 +191,7 @@ async def plan_own_restore(
     if not (current_id or wanted_id or brokers) and await _is_running(metadata):
         return None
     chosen = choose_cluster(listing, holdings.owners, current_id=current_id, wanted_id=wanted_id)
-    manifests = [each for each in listing.manifests if each.cluster_id == chosen]
+    manifests = [manifest for manifest in listing.manifests if manifest.cluster_id == chosen]
     restore = await _plan_restore(
         metadata, storage, manifests, brokers=brokers, default_cluster_id=chosen
     )
@@ -213,9 +215,9 @@ async def plan_own_restore(
         cluster_id=restore.result.cluster_id,
         restored_ids=set(restore.result.topic_ids),
     )
-    others = {key for key, each in restore.ownership.items() if each is not Ownership.OWN}
+    others = {key for key, owner in restore.ownership.items() if owner is not Ownership.OWN}
     copiers = {
-        max(segments, key=lambda each: each.metadata.start_offset).metadata.broker_id
+        max(segments, key=lambda segment: segment.metadata.start_offset).metadata.broker_id
         for (_, topic_id, _), segments in stored.items()
         if topic_id not in others
     }
@@ -228,15 +230,15 @@ async def plan_own_restore(
 async def _read_hand_overs(storage: Storage, restore: ClusterRestore) -> None:
     get = storage.get_hand_overs.within(_MIN_TIMEOUT_S)
     async with get.open(cluster_id=restore.result.cluster_id) as stored:
-        async for each in stored:
+        async for hand_over in stored:
             try:
-                restore.hand_overs.append(HandOver.decode(each.data))
+                restore.hand_overs.append(HandOver.decode(hand_over.data))
             except CorruptDataError as error:
-                restore.damage.append(f"{each.key}: {error.message}")
+                restore.damage.append(f"{hand_over.key}: {error.message}")
 
 
 async def _has_coordinated_files(storage: Storage, cluster_id: str) -> bool:
-    """The first of them is stored before anything is mirrored."""
+    """Whether the cluster has WAL files of coordinated topics. They can exist before anything is mirrored."""
     if not cluster_id:
         return False
     scan = storage.scan_wal_files.within(_MIN_TIMEOUT_S)
@@ -263,16 +265,16 @@ async def _plan_restore(
         )
     )
     get = storage.get_manifest.within(_MIN_TIMEOUT_S)
-    for each in manifests:
-        async with get.open(cluster_id=each.cluster_id, sequence=each.sequence) as parts:
+    for manifest in manifests:
+        async with get.open(cluster_id=manifest.cluster_id, sequence=manifest.sequence) as parts:
             _, restore.data = await join_manifest(parts)
-        restore.options.sequence = each.sequence
+        restore.options.sequence = manifest.sequence
         try:
             await restore.run(metadata, dry_run=True)
         except CorruptDataError:
-            restore.corrupt.append(each.sequence)
+            restore.corrupt.append(manifest.sequence)
         else:
-            restore.written_ms = each.modified_ms
+            restore.written_ms = manifest.modified_ms
             return restore
     restore.options.sequence, restore.data = 0, b""
     await restore.run(metadata, dry_run=True)
@@ -281,7 +283,7 @@ async def _plan_restore(
 
 @contextmanager
 def _unless_unsupported() -> Iterator[None]:
-    """A service that predates owner records neither writes nor obeys them. The same holds for manifests and WAL files."""
+    """Ignores the error of a service that lacks the RPC. Such a service has no owner records, manifests or WAL files to consider."""
     try:
         yield
     except AquiferError as error:

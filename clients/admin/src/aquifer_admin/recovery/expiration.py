@@ -35,7 +35,7 @@ class Expiring:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Confirmation:
-    """The topics that were paused, those that no longer are, and the partitions of the former. A coordinated one `frees_wal_files`."""
+    """The result of `confirm`. `partitions` previews the paused topics, and `frees_wal_files` says that one of them is coordinated."""
 
     paused: Sequence[str]
     resumed: Sequence[str]
@@ -49,31 +49,36 @@ async def confirm(
     """Previews the paused topics, or one. With `write`, resumes those whose partitions could all be previewed.
 
     Args:
-        ask: Is told first what that deletes, if anything, and raises to prevent it.
+        ask: Is called with a warning before records are deleted, and raises to prevent the deletion.
     """
     snapshot = await session.metadata.snapshot()
     named = snapshot.topics if topic is None else [topic_in(snapshot, topic)]
-    paused = [each for each in named if is_expiration_paused(each)]
+    paused = [candidate for candidate in named if is_expiration_paused(candidate)]
     partitions = await in_parallel(
-        _preview(session, snapshot, each, partition)
-        for each in paused
-        for partition in each.partitions
+        _preview(session, snapshot, paused_topic, partition)
+        for paused_topic in paused
+        for partition in paused_topic.partitions
     )
-    failed = {each.topic for each in partitions if each.error}
-    resumed = [each.name for each in paused if write and each.name not in failed]
-    losing = [each for each in partitions if each.topic in resumed and each.records]
+    failed = {partition.topic for partition in partitions if partition.error}
+    resumed = [info.name for info in paused if write and info.name not in failed]
+    losing = [
+        partition for partition in partitions if partition.topic in resumed and partition.records
+    ]
     if ask and losing:
-        records, topics = sum(each.records or 0 for each in losing), {each.topic for each in losing}
+        records, topics = (
+            sum(partition.records or 0 for partition in losing),
+            {partition.topic for partition in losing},
+        )
         ask(
             f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}."
         )
     for name in resumed:
         await resume(session, name)
     return Confirmation(
-        paused=[each.name for each in paused],
+        paused=[info.name for info in paused],
         resumed=resumed,
         partitions=partitions,
-        frees_wal_files=any(is_coordinated(each.configs) for each in paused),
+        frees_wal_files=any(is_coordinated(info.configs) for info in paused),
     )
 
 
@@ -87,7 +92,7 @@ async def _preview(
     tip = partition_pb2.TopicIdPartition(
         topic_id=topic.topic_id, topic=topic.name, partition=partition.partition
     )
-    addresses = {each.broker_id: each.broker_log_address for each in snapshot.brokers}
+    addresses = {broker.broker_id: broker.broker_log_address for broker in snapshot.brokers}
     try:
         log = await _local_preview(session, addresses.get(partition.leader), tip)
         remote = []
@@ -98,19 +103,23 @@ async def _preview(
             )
             # A replaced segment goes only once its records are seen in others, so retention takes nothing with it.
             remote = [
-                each.segment for each in run.actions if each.segment.broker_id != REPLACED_BROKER_ID
+                action.segment
+                for action in run.actions
+                if action.segment.broker_id != REPLACED_BROKER_ID
             ]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)
     local = log.retention_preview
-    ends = [each.end_offset for each in remote] + ([local.end_offset] if local.segments else [])
+    ends = [segment.end_offset for segment in remote] + (
+        [local.end_offset] if local.segments else []
+    )
     return Expiring(
         topic=topic.name,
         partition=partition.partition,
         retention_ms=local.retention_ms,
         retention_bytes=local.retention_bytes,
         segments=local.segments + len(remote),
-        bytes=local.size_bytes + sum(each.segment_size_bytes for each in remote),
+        bytes=local.size_bytes + sum(segment.segment_size_bytes for segment in remote),
         end_offset=max(ends, default=None),
         records=max(0, max(ends, default=-1) + 1 - log.log_start_offset),
     )

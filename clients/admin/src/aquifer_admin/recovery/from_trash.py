@@ -27,8 +27,8 @@ from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
 
 _REPLACE_ATTEMPTS: Final = 5
-_GAPS_A_CALL: Final = 10_000
-_SEGMENTS_A_CALL: Final = 200
+_GAPS_PER_REQUEST: Final = 10_000
+_SEGMENTS_PER_REQUEST: Final = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,17 +62,19 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
 
     Raises:
         RemoteResourceNotFoundError: The trash has none.
-        InvalidRequestError: It has several.
+        InvalidRequestError: The trash has several.
     """
-    found = [each for each in trash.topics if topic_id in (None, each.topic_id)]
-    if found[1:]:
-        choices = (f"{each.topic_id} (deleted at {as_time(each.deleted_ms)})" for each in found)
+    matches = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
+    if matches[1:]:
+        choices = (
+            f"{topic.topic_id} (deleted at {as_time(topic.deleted_ms)})" for topic in matches
+        )
         raise InvalidRequestError(
             f"the trash has several topics called {name!r}: {', '.join(choices)}; choose one with --topic-id"
         )
-    if found:
-        return found[0]
-    if not any(topic_id in (None, each.topic_id) for each in trash.segments):
+    if matches:
+        return matches[0]
+    if not any(topic_id in (None, segment.topic_id) for segment in trash.segments):
         raise _nothing(name, topic_id)
     options = f"--as {shell_word(name[:240] + '-restored')}"
     raise RemoteResourceNotFoundError(
@@ -129,24 +131,24 @@ async def restore_segments(
         InvalidRequestError: Several topics of the name have some.
     """
     rows = [
-        each
-        for each in trash.segments
-        if topic_id in (None, each.topic_id) and (not reasons or each.reason in reasons)
+        segment
+        for segment in trash.segments
+        if topic_id in (None, segment.topic_id) and (not reasons or segment.reason in reasons)
     ]
-    ids = sorted({each.topic_id for each in rows if each.is_own or topic_id})
+    ids = sorted({row.topic_id for row in rows if row.is_own or topic_id})
     if ids[1:] or (rows and not ids):
-        named = ", ".join(sorted({each.topic_id for each in rows}))
+        named = ", ".join(sorted({row.topic_id for row in rows}))
         whose = "several topics" if ids else "another cluster's or an earlier database's topic"
         raise InvalidRequestError(
             f"the trash has segments of {whose} called {name!r}; choose among {named} with --topic-id"
         )
-    rows = [each for each in rows if each.topic_id in ids]
+    rows = [row for row in rows if row.topic_id in ids]
     metadata = session.metadata
     try:
         target = await metadata.reserve_restored_topic(
             name=new_name,
             source_topic_id=ids[0] if ids else "",
-            partitions=max(((each.partition or 0) + 1 for each in rows), default=0),
+            partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
         )
     except RemoteResourceNotFoundError:
         raise (_only_whole(name) if trash.topics else _nothing(name, topic_id)) from None
@@ -169,15 +171,15 @@ async def restore_segments(
     # No broker works on the new topic, so a copy that an interrupted run has started is finished.
     planned = await plan_segments(metadata, segments, offline=True)
     advance = progress("recording segments", len(segments))
-    await in_parallel(_record_in_pages(metadata, each, advance) for each in planned.values())
+    await in_parallel(_record_in_pages(metadata, plans, advance) for plans in planned.values())
     rest = await plan_segments(metadata, segments, offline=True)
     failures += (await write_segments(metadata, rest, progress)).values()
-    for each in (each for plans in planned.values() for each in plans):
-        if each.action in (Action.SUPERSEDED, Action.HOLD):
-            await session.storage.delete_log_segment_data(metadata=each.metadata)
-        if each.action is Action.HOLD:
+    for segment in (segment for plans in planned.values() for segment in plans):
+        if segment.action in (Action.SUPERSEDED, Action.HOLD):
+            await session.storage.delete_log_segment_data(metadata=segment.metadata)
+        if segment.action is Action.HOLD:
             failures.append(
-                f"offsets {offsets_text(each.offsets)} of partition {each.metadata.segment_id.topic_id_partition.partition}:"
+                f"offsets {offsets_text(segment.offsets)} of partition {segment.metadata.segment_id.topic_id_partition.partition}:"
                 f" they could return an erased key, and are deleted again; see `aquifer trash list {shell_arguments(new_name)}`"
             )
     partitions = _partitions(planned)
@@ -195,10 +197,13 @@ async def _record_in_pages(
     metadata: Metadata, plans: Sequence[PlannedSegment], advance: Advance
 ) -> None:
     """Records a partition's new segments for as long as they simply continue it."""
-    unknown = (each for each in plans if each.action in (Action.ADD, Action.FINISH))
-    new = list(takewhile(lambda each: not each.is_known, unknown))
-    for start in range(0, len(new), _SEGMENTS_A_CALL):
-        page = [_with_custom_metadata(x.stored) for x in new[start : start + _SEGMENTS_A_CALL]]
+    unknown = (plan for plan in plans if plan.action in (Action.ADD, Action.FINISH))
+    new = list(takewhile(lambda plan: not plan.is_known, unknown))
+    for start in range(0, len(new), _SEGMENTS_PER_REQUEST):
+        page = [
+            _with_custom_metadata(planned.stored)
+            for planned in new[start : start + _SEGMENTS_PER_REQUEST]
+        ]
         if not (await metadata.record_restored_segments(segments=page)).is_recorded:
             return
         advance(len(page))
@@ -224,20 +229,24 @@ async def _create(
         raise InvalidRequestError(
             f"{result.error_message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
         )
-    gaps = [Gap(one.partition, each.start, each.stop) for one in partitions for each in one.gaps]
-    for start in range(0, len(gaps), _GAPS_A_CALL):
+    gaps = [
+        Gap(restored.partition, gap.start, gap.stop)
+        for restored in partitions
+        for gap in restored.gaps
+    ]
+    for start in range(0, len(gaps), _GAPS_PER_REQUEST):
         await session.metadata.accept_gaps(
-            topic_id=topic_id, gaps=map(gap_to_pb, gaps[start : start + _GAPS_A_CALL])
+            topic_id=topic_id, gaps=map(gap_to_pb, gaps[start : start + _GAPS_PER_REQUEST])
         )
 
 
 def _partitions(planned: PlannedSegments) -> list[RestoredPartition]:
-    found = []
+    partitions = []
     for (*_, number), plans in planned.items():
-        kept = [each.offsets for each in plans if each.is_readable]
+        kept = [plan.offsets for plan in plans if plan.is_readable]
         if held := merged(kept):
             whole = range(held[0].start, held[-1].stop)
-            found.append(
+            partitions.append(
                 RestoredPartition(
                     partition=number,
                     segments=len(kept),
@@ -246,7 +255,7 @@ def _partitions(planned: PlannedSegments) -> list[RestoredPartition]:
                     gaps=without([whole], held),
                 )
             )
-    return found
+    return partitions
 
 
 def _nothing(name: str, topic_id: str | None) -> RemoteResourceNotFoundError:

@@ -16,32 +16,32 @@ def late_segments(
     known_ids: Container[str],
     lineage: Sequence[LeaderEpochEntry],
 ) -> set[str]:
-    """Returns their ids. One that alone has offsets from before that rebuild is needed, and so is not late.
+    """Returns the ids of the late segments. A segment is not late if it alone holds some offsets from before that rebuild.
 
     Args:
         stored: The partition's segments in the store.
-        finished: Those that metadata serves.
-        known_ids: Those that metadata has in any state.
-        lineage: The leader's epochs. If it is empty, those of the segments stand in.
+        finished: The segments that metadata serves.
+        known_ids: The ids that metadata has in any state.
+        lineage: The leader's epochs. If it is empty, the epochs of the segments are used.
     """
-    whole = [*finished, *(each.metadata for each in stored if not each.missing_keys)]
-    epochs = {(each.epoch, each.start_offset) for each in lineage} or {
-        pair for each in whole for pair in each.segment_leader_epochs.items()
+    complete = [*finished, *(segment.metadata for segment in stored if not segment.missing_keys)]
+    epochs = {(entry.epoch, entry.start_offset) for entry in lineage} or {
+        pair for segment in complete for pair in segment.segment_leader_epochs.items()
     }
     starts: dict[int, int] = {}
     for epoch, start in sorted(epochs):
         if epoch >= EPOCH_GAP:
             starts.setdefault(epoch, start)
     reused: dict[str, range] = {}
-    for each in (each.metadata for each in stored) if starts else ():
+    for segment in (segment.metadata for segment in stored) if starts else ():
         # That rebuild may not have known the segment's epoch, so the step from it can be smaller.
-        rebuilt = max(each.segment_leader_epochs, default=0) + EPOCH_GAP // 2
+        rebuilt = max(segment.segment_leader_epochs, default=0) + EPOCH_GAP // 2
         cut = min((start for epoch, start in starts.items() if epoch >= rebuilt), default=None)
-        if cut is not None and cut <= each.end_offset and each.segment_id.id not in known_ids:
-            reused[each.segment_id.id] = range(each.start_offset, cut)
+        if cut is not None and cut <= segment.end_offset and segment.segment_id.id not in known_ids:
+            reused[segment.segment_id.id] = range(segment.start_offset, cut)
     held = [
-        range(each.start_offset, each.end_offset + 1)
-        for each in (whole if reused else ())
-        if each.segment_id.id not in reused
+        range(segment.start_offset, segment.end_offset + 1)
+        for segment in (complete if reused else ())
+        if segment.segment_id.id not in reused
     ]
     return {name for name, before in reused.items() if not without([before], held)}

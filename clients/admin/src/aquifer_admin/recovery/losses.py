@@ -36,7 +36,7 @@ class LostRecords:
 
 
 class TopicLosses:
-    """Of some partitions of one topic."""
+    """Finds and accepts the losses in some partitions of one topic."""
 
     def __init__(
         self,
@@ -47,33 +47,37 @@ class TopicLosses:
     ) -> None:
         self._session = session
         self._topic = topic
-        self._partitions = {each.partition: each for each in partitions}
+        self._partitions = {where.partition: where for where in partitions}
         self._addresses = {
-            each.broker_id: each.broker_log_address for each in snapshot.brokers if each.alive
+            broker.broker_id: broker.broker_log_address
+            for broker in snapshot.brokers
+            if broker.alive
         }
         self.accepted = [
-            gap_from_pb(each)
-            for each in topic.gaps
-            if each.accepted and each.partition in self._partitions
+            gap_from_pb(gap)
+            for gap in topic.gaps
+            if gap.accepted and gap.partition in self._partitions
         ]
         self._in_files: list[Gap] = []
 
     async def require_right_store(self) -> None:
-        """Raises `PreconditionError` if objects may only seem lost."""
-        rows = [await service_row(self._session, each) for each in self._session.storage_replicas]
+        """Raises `PreconditionError` if a storage replica has a finding, since objects may then only seem lost."""
+        rows = [
+            await service_row(self._session, replica) for replica in self._session.storage_replicas
+        ]
         for finding in service_findings(rows):
             raise PreconditionError(
                 f"no loss is accepted while {finding.text}", reason=ErrorReason.STORE_MISMATCH
             )
 
     async def damaged_files(self, *, shallow: bool) -> list[LostRecords]:
-        """The WAL files whose loss is not accepted yet."""
+        """Returns the records in missing or corrupt WAL files whose loss is not accepted yet."""
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
         # The catalog lacks a file that was lost before a manager had heard of it.
         for where in () if coordinated else self._partitions.values():
             for name in (await self._ask_leader(where) or FindWalOffsetsResponse()).files:
                 referenced[WalFileId.parse(name)].add(where)
-        found = await scrub_wal(
+        damaged = await scrub_wal(
             self._session,
             set(self._partitions.values()),
             coordinated=coordinated,
@@ -81,15 +85,15 @@ class TopicLosses:
             referenced=referenced,
         )
         losses = []
-        for damage in found:
+        for damage in damaged:
             number = damage.partition
             if (response := await self._ask_leader(self._partitions[number], damage.file)) is None:
                 losses.append(LostRecords(damage=damage, offsets=None))
                 continue
-            accepted = (each.offsets for each in self.accepted if each.partition == number)
-            if lost := without((gap_from_pb(each).offsets for each in response.gaps), accepted):
+            accepted = (gap.offsets for gap in self.accepted if gap.partition == number)
+            if lost := without((gap_from_pb(gap).offsets for gap in response.gaps), accepted):
                 losses.append(LostRecords(damage=damage, offsets=lost))
-                self._in_files += [Gap(number, each.start, each.stop) for each in lost]
+                self._in_files += [Gap(number, gap.start, gap.stop) for gap in lost]
         return losses
 
     async def forget_arrived(self, damaged: Sequence[LostRecords] | None) -> None:
@@ -97,26 +101,24 @@ class TopicLosses:
         clients, coordinated = Clients.of(self._session), is_coordinated(self._topic.configs)
         for number, where in self._partitions.items():
             gaps = [
-                gap_from_pb(each).offsets
-                for each in self._topic.gaps
-                if each.partition == number and not each.accepted
+                gap_from_pb(gap).offsets
+                for gap in self._topic.gaps
+                if gap.partition == number and not gap.accepted
             ]
-            lost = [each.offsets for each in damaged or () if each.damage.partition == number]
+            lost = [loss.offsets for loss in damaged or () if loss.damage.partition == number]
             if gaps and None not in lost:
-                found = await find_arrived(clients, where, gaps, has_wal_files=coordinated)
-                found = without(found, (each for some in lost for each in some or ()))
-                await revise_gaps(clients.metadata, self._topic.topic_id, number, "found", found)
+                arrived = await find_arrived(clients, where, gaps, has_wal_files=coordinated)
+                arrived = without(arrived, (offsets for ranges in lost for offsets in ranges or ()))
+                await revise_gaps(clients.metadata, self._topic.topic_id, number, "found", arrived)
 
     async def accept(self) -> None:
-        """Records what the audit and `damaged_files` find."""
+        """Accepts the losses that the audit and `damaged_files` have found."""
         audit = await read_audit(self._session, self._topic.name)
-        if any(each.code in MOVED_BOUNDS for each in audit.findings):
+        if any(finding.code in MOVED_BOUNDS for finding in audit.findings):
             await self._session.metadata.accept_gaps(
                 topic_id=self._topic.topic_id, moved_partitions=list(self._partitions)
             )
-        gaps = [
-            each for each in (*audit.gaps, *self._in_files) if each.partition in self._partitions
-        ]
+        gaps = [gap for gap in (*audit.gaps, *self._in_files) if gap.partition in self._partitions]
         for start in range(0, len(gaps), _GAPS_PER_REQUEST):
             await self._session.metadata.accept_gaps(
                 topic_id=self._topic.topic_id,
@@ -125,12 +127,15 @@ class TopicLosses:
         self.accepted = sorted([*self.accepted, *gaps])
 
     async def audit(self) -> list[Finding]:
-        """The offsets that are unaccounted for, and what kept the audit from finding out."""
+        """Returns the audit's findings about missing offsets, and about checks that it could not make."""
         return [
-            each
-            for each in (await read_audit(self._session, self._topic.name)).findings
-            if not each.partitions
-            or (each.code in LOSSES | MOVED_BOUNDS and each.partitions[0][1] in self._partitions)
+            finding
+            for finding in (await read_audit(self._session, self._topic.name)).findings
+            if not finding.partitions
+            or (
+                finding.code in LOSSES | MOVED_BOUNDS
+                and finding.partitions[0][1] in self._partitions
+            )
         ]
 
     async def _ask_leader(
@@ -145,6 +150,6 @@ class TopicLosses:
             # The other partitions do not wait for this broker again.
             if not isinstance(error, NotLeaderError):
                 self._addresses = {
-                    key: each for key, each in self._addresses.items() if each != address
+                    key: other for key, other in self._addresses.items() if other != address
                 }
             return None

@@ -14,10 +14,10 @@ Owners = Mapping[str, AbstractSet[SegmentOwner]]
 
 
 class Ownership(StrEnum):
-    """Whose a stored topic is."""
+    """Whether a stored topic belongs to the cluster that is restored."""
 
     OWN = "own"
-    """Recovered, unless it is known to be deleted."""
+    """The topic is recovered, unless it is known to be deleted."""
     UNPROVEN = "unproven"
     """Its segments are recorded, but it becomes a topic only if a broker has its log."""
     FOREIGN = "foreign"
@@ -29,19 +29,21 @@ def choose_cluster(
 ) -> str:
     """The id of the cluster to restore; empty if the store names none.
 
-    Without a choice, a cluster of broker nodes goes before Apache Kafka, and that before a cluster that has stored nothing.
+    Without a choice, a cluster of broker nodes is preferred, then Apache Kafka, then a cluster that has stored nothing.
 
     Raises:
         InvalidRequestError: The cluster is ambiguous, or the store does not know `wanted_id`.
     """
-    written = {each.cluster_id: each.modified_ms for each in reversed(listing.manifests)}
-    named = {owner for each in owners.values() for owner in each}
+    written = {
+        manifest.cluster_id: manifest.modified_ms for manifest in reversed(listing.manifests)
+    }
+    named = {owner for named_owners in owners.values() for owner in named_owners}
     nodes = {
         *written,
         *listing.journal_cluster_ids,
-        *(each.cluster_id for each in named if not each.external),
+        *(owner.cluster_id for owner in named if not owner.external),
     }
-    candidates = nodes or {each.cluster_id for each in named} or set(listing.owned_cluster_ids)
+    candidates = nodes or {owner.cluster_id for owner in named} or set(listing.owned_cluster_ids)
     known = _cluster_ids(listing, owners)
     if wanted_id is None and current_id in candidates:
         return current_id
@@ -75,33 +77,35 @@ def classify(
         cluster_id: The cluster being restored.
         restored_ids: Its topics according to its manifest or database.
     """
-    own, kafka = (SegmentOwner(cluster_id=cluster_id, external=each) for each in (False, True))
+    own, kafka = (
+        SegmentOwner(cluster_id=cluster_id, external=external) for external in (False, True)
+    )
     has_nodes = (
         bool(restored_ids)
-        or any(each.cluster_id == cluster_id for each in listing.manifests)
+        or any(manifest.cluster_id == cluster_id for manifest in listing.manifests)
         or cluster_id in listing.journal_cluster_ids
-        or any(own in each for each in owners.values())
+        or any(own in named_owners for named_owners in owners.values())
     )
     has_list = bool(restored_ids or listing.manifests)
-    # The first release wrote neither manifests nor owners.
+    # Release 0.1.0 wrote neither manifests nor owners.
     is_alone = not has_list and _cluster_ids(listing, owners) <= {cluster_id}
 
     def ownership(topic_id: str) -> Ownership:
         named = owners.get(topic_id, frozenset())
         if topic_id in restored_ids or own in named:
             return Ownership.OWN
-        if any(not each.external for each in named):
+        if any(not owner.external for owner in named):
             return Ownership.FOREIGN
         is_own = (kafka in named and not has_nodes) if named else is_alone
         return Ownership.OWN if is_own else Ownership.UNPROVEN
 
-    return {each: ownership(each) for each in topic_ids}
+    return {topic_id: ownership(topic_id) for topic_id in topic_ids}
 
 
 def _cluster_ids(listing: ListManifestsResponse, owners: Owners) -> set[str]:
     return {
         *listing.owned_cluster_ids,
         *listing.journal_cluster_ids,
-        *(each.cluster_id for each in listing.manifests),
-        *(owner.cluster_id for each in owners.values() for owner in each),
+        *(manifest.cluster_id for manifest in listing.manifests),
+        *(owner.cluster_id for named_owners in owners.values() for owner in named_owners),
     }

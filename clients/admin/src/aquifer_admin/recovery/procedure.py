@@ -56,10 +56,10 @@ class Plan:
     Attributes:
         topic: Only topics with this name.
         offline: No broker node is running on this database.
-        segments: The stored ones that are not known to be another cluster's.
-        ownership: By topic id; empty if no cluster was chosen.
-        restore: None if only segments are restored.
-        metadata_topic: The one that PostgreSQL replaces.
+        segments: The stored segments that are not known to be another cluster's.
+        ownership: The ownership by topic id; empty if no cluster was chosen.
+        restore: The restore of topics, settings and group offsets; None if only segments are restored.
+        metadata_topic: The topic that has held the segment metadata, if PostgreSQL is to replace it.
         keep_stale: Also append the batches whose keys have been written again since.
     """
 
@@ -108,9 +108,9 @@ class Outcome:
             or self.losses
             or self.plan.holdings.damage
             or (self.journal and self.journal.damage)
-            or (self.journal and any(each.overwriting for each in self.journal.partitions))
+            or (self.journal and any(log.overwriting for log in self.journal.partitions))
             or (self.restore and self.restore.corrupt)
-            or any(each.is_error for each in self.findings)
+            or any(finding.is_error for finding in self.findings)
         )
 
 
@@ -127,7 +127,7 @@ async def plan(
     """Reads the store and chooses the cluster. Writes nothing. The arguments are the options of `aquifer metadata rebuild`.
 
     Raises:
-        UsageError: They contradict each other.
+        UsageError: The options contradict each other.
         InvalidRequestError: The cluster is ambiguous or unknown, or the database has another one.
     """
     segments_only = segments_only or topic is not None
@@ -173,14 +173,18 @@ async def plan(
 async def _accepted_gaps(
     metadata: Metadata, restore: ClusterRestore | None, cluster_id: str
 ) -> AcceptedGaps:
-    """The database's, or for the coordinated partitions of a restore also the manifest's. `cluster_id` is the database's."""
+    """Returns the gaps accepted in the database, or in the manifest for restored coordinated partitions. `cluster_id` is the database's."""
     # A new database has no gaps, and a snapshot would make it record a position.
     is_new = restore is not None and restore.result.cluster_id != cluster_id
     recorded = {} if is_new else gaps_by_partition(await metadata.snapshot())
-    found = {key: [x.offsets for x in gaps if x.accepted] for key, gaps in recorded.items()}
+    accepted = {
+        key: [gap.offsets for gap in gaps if gap.accepted] for key, gaps in recorded.items()
+    }
     for log in restore.result.known_logs if restore else ():
-        found[log.topic_id, log.partition] = [gap_from_pb(x).offsets for x in log.accepted_gaps]
-    return found
+        accepted[log.topic_id, log.partition] = [
+            gap_from_pb(gap).offsets for gap in log.accepted_gaps
+        ]
+    return accepted
 
 
 async def preview(clients: Clients, planned: Plan, progress: Progress = unobserved) -> Outcome:
@@ -194,7 +198,7 @@ async def preview(clients: Clients, planned: Plan, progress: Progress = unobserv
 
 
 async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved) -> Outcome:
-    """Runs the steps in order. One that the plan does not need does nothing.
+    """Runs the steps of the rebuild in order. A step that the plan does not need does nothing.
 
     Raises:
         PreconditionError: The cluster is running, or segments alone do not bring its database up to date.
@@ -217,14 +221,14 @@ async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved
 
 
 class _Run:
-    """The steps, and what each leaves for the later ones."""
+    """One run of a rebuild. Each public method is a step, and the fields hold the results for later steps."""
 
     def __init__(self, clients: Clients, planned: Plan, progress: Progress) -> None:
         self._clients = clients
         self._metadata, self._storage = clients.metadata, clients.storage
         self._plan = planned
         self._progress = progress
-        # A restore that has run permits writes to the journal, so the plan's own stays a dry run.
+        # A restore that has run permits writes to the journal, so a copy runs and the plan keeps its dry run.
         self._restore = deepcopy(planned.restore)
         self._segments: PlannedSegments = {}
         self._refused: Mapping[str, str] = {}
@@ -238,7 +242,7 @@ class _Run:
             await self._restore.require_stopped(self._metadata, self._storage)
 
     async def retire_metadata_topic(self) -> None:
-        """PostgreSQL accepts no segments while the topic is in use."""
+        """Retires the metadata topic, because PostgreSQL accepts no segments while that is in use."""
         if (topic := self._plan.metadata_topic) is not None:
             await set_state(self._metadata, topic, state_of(topic), TopicState.RETIRED)
 
@@ -254,7 +258,7 @@ class _Run:
         )
 
     async def add_segments(self) -> None:
-        """A refused segment does not stop the others."""
+        """Writes the missing segments to the database. A refused segment does not stop the others."""
         self._refused = await write_segments(self._metadata, self._segments, self._progress)
 
     async def restore_cluster(self) -> None:
@@ -263,7 +267,7 @@ class _Run:
             await self._restore.take_over(self._metadata, self._storage)
 
     async def retry_refused_segments(self) -> None:
-        """The restore may have cancelled the partition deletion that rejected them."""
+        """Writes the refused segments again, since the restore may have cancelled the partition deletion that blocked them."""
         if self._restore is not None and self._refused:
             again = await plan_segments(
                 self._metadata,
@@ -280,7 +284,7 @@ class _Run:
             await complete_segment_rebuild(self._metadata)
 
     async def rebuild_journal(self) -> None:
-        """A dry run unless the cluster has been restored. Brokers and coordinators wait for its last write."""
+        """Rebuilds the journal, as a dry run unless the cluster has been restored. Brokers and coordinators wait for its last write."""
         if (restore := self._restore) is None or not restore.options.restores_journal:
             return
 
@@ -304,21 +308,26 @@ class _Run:
             _recorded(self._segments, self._refused),
             list_again,
             self._progress,
-            lacking=[each for some in self._segments.values() for each in some if each.is_lacking],
+            lacking=[
+                segment
+                for segments in self._segments.values()
+                for segment in segments
+                if segment.is_lacking
+            ],
             keep_stale=self._plan.keep_stale,
         )
 
     async def find_settled(self) -> None:
-        """Offsets below a log start are no loss. The deletion of their segments may have arrived only in part."""
+        """Excludes the offsets below each log start from the losses. A bucket may have received only part of their deletion."""
         if not any(map(find_losses, self._segments.values())):
             return
-        settled = defaultdict(list, {key: list(each) for key, each in self._settled.items()})
+        settled = defaultdict(list, {key: list(ranges) for key, ranges in self._settled.items()})
         for page in await self._metadata.list_stored_offsets.within(_LISTING_S)(
             topic=self._plan.topic or ""
         ):
-            for each in page.partitions:
-                where = each.topic_id_partition
-                settled[where.topic_id, where.partition].append(range(each.log_start_offset))
+            for stored in page.partitions:
+                where = stored.topic_id_partition
+                settled[where.topic_id, where.partition].append(range(stored.log_start_offset))
         self._settled = settled
 
     async def record_losses(self) -> None:
@@ -329,10 +338,10 @@ class _Run:
         losses, wanted = self._losses, self._journal.awaited if self._journal else set()
         awaited = {
             key: [
-                replace(each, action=Action.FINISH if each.has_row else Action.ADD)
-                for each in segments
-                if each.action is Action.AWAIT
-                and (key in losses or each.metadata.segment_id.id in wanted)
+                replace(segment, action=Action.FINISH if segment.has_row else Action.ADD)
+                for segment in segments
+                if segment.action is Action.AWAIT
+                and (key in losses or segment.metadata.segment_id.id in wanted)
             ]
             for key, segments in self._segments.items()
         }
@@ -361,15 +370,15 @@ class _Run:
 
     @property
     def _recovered(self) -> PlannedSegments:
-        """Without the topics that stay deleted."""
+        """The planned segments, without those of topics that stay deleted."""
         result = self._restore.result if self._restore else None
         deleted = set(result.excluded_topic_ids) - set(result.topic_ids) if result else set()
-        return {key: each for key, each in self._segments.items() if key[1] not in deleted}
+        return {key: segments for key, segments in self._segments.items() if key[1] not in deleted}
 
     @property
     def _losses(self) -> dict[PartitionKey, list[range]]:
         logs = self._journal.partitions if self._journal else ()
-        coordinated = {(each.topic_id, each.partition) for each in logs}
+        coordinated = {(log.topic_id, log.partition) for log in logs}
         return {
             key: lost
             for key, segments in self._recovered.items()
@@ -383,13 +392,16 @@ class _Run:
 
 
 def _recorded(planned: PlannedSegments, refused: Container[str]) -> list[Segment]:
-    """One that metadata is deleting still shows where the log was, unless what replaced it cannot be read."""
+    """Returns the segments that the journal's rebuild may rely on.
+
+    A segment that is being deleted still shows where the log was, so it counts unless its replacement cannot be read.
+    """
     recorded = []
     for segments in planned.values():
         losses = find_losses(segments)
-        for each in segments:
-            is_known = each.action is Action.KNOWN and not each.stored.missing_keys
-            is_usable = each.is_readable or (is_known and without([each.offsets], losses))
-            if is_usable and each.metadata.segment_id.id not in refused:
-                recorded.append(each.metadata)
+        for segment in segments:
+            is_known = segment.action is Action.KNOWN and not segment.stored.missing_keys
+            is_usable = segment.is_readable or (is_known and without([segment.offsets], losses))
+            if is_usable and segment.metadata.segment_id.id not in refused:
+                recorded.append(segment.metadata)
     return recorded

@@ -1,4 +1,4 @@
-"""Works out how far each partition of a rebuild got."""
+"""Works out how far each rebuilt partition can be read."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -25,7 +25,7 @@ class Reach:
         readable_until_offset: The last offset before the first gap; None if nothing precedes that.
         readable_until_ms: The largest timestamp up to there.
         newest_ms: The largest timestamp of all, also beyond the gaps.
-        gaps: Those that are not accepted.
+        gaps: The gaps that are not accepted.
     """
 
     topic: str
@@ -40,8 +40,11 @@ class Reach:
 def find_reach(
     planned: PlannedSegments, journal: RebuiltJournal | None, settled: Settled
 ) -> list[Reach]:
-    """Of every partition that has segments or a log in the journal."""
-    logs = {(x.topic, x.topic_id, x.partition): x for x in (journal.partitions if journal else ())}
+    """Returns the readable extent of every partition that has segments or a log in the journal."""
+    logs = {
+        (log.topic, log.topic_id, log.partition): log
+        for log in (journal.partitions if journal else ())
+    }
     return [
         _reach(key, planned.get(key, ()), logs.get(key), settled.get(key[1:], ()))
         for key in sorted(planned.keys() | logs.keys())
@@ -54,23 +57,24 @@ def _reach(
     log: RebuiltLog | None,
     settled: Sequence[range],
 ) -> Reach:
+    topic, topic_id, partition = key
     if log is None:
         gaps: Sequence[range] = without(find_gaps(segments), settled)
-        whole = range(segments[0].offsets.start, max(each.offsets.stop for each in segments))
+        whole = range(segments[0].offsets.start, max(segment.offsets.stop for segment in segments))
     else:
         gaps, whole = log.gaps, range(log.start_offset, log.next_offset)
     stop = gaps[0].start if gaps else whole.stop
     has_records = bool(without([range(whole.start, stop)], settled))
-    readable = [each.metadata for each in segments if each.is_readable]
-    before = [each.max_timestamp_ms for each in readable if each.end_offset < stop]
-    times = [each.max_timestamp_ms for each in readable]
+    readable = [segment.metadata for segment in segments if segment.is_readable]
+    before = [segment.max_timestamp_ms for segment in readable if segment.end_offset < stop]
+    times = [segment.max_timestamp_ms for segment in readable]
     if log is not None:
         before.append(log.unbroken_ms)
         times.append(log.newest_ms)
     return Reach(
-        topic=key[0],
-        topic_id=key[1],
-        partition=key[2],
+        topic=topic,
+        topic_id=topic_id,
+        partition=partition,
         readable_until_offset=stop - 1 if has_records else None,
         readable_until_ms=_latest(before) if has_records else None,
         newest_ms=_latest(times),
@@ -79,4 +83,4 @@ def _reach(
 
 
 def _latest(times_ms: Sequence[int]) -> int | None:
-    return max((each for each in times_ms if each >= 0), default=None)
+    return max((time_ms for time_ms in times_ms if time_ms >= 0), default=None)

@@ -21,6 +21,7 @@ DELETING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
 ABANDONED_AFTER_MS: Final = 3_600_000
 
 PartitionKey = tuple[str, str, int]
+"""Topic, topic id and partition number."""
 
 
 class Action(StrEnum):
@@ -37,10 +38,10 @@ class Action(StrEnum):
     RETIRE = "retire"
     """Replaced by merging or compaction: record it as being deleted, which expiration completes.
 
-    So is an output that cannot be used while its inputs can. Later outputs then outrank it.
+    The same applies to a rewrite's output that cannot be used while its inputs can. Later outputs then outrank it.
     """
     AWAIT = "await"
-    """Its data has not arrived, and nothing else has its offsets: record it, so that they are not given again."""
+    """Its data has not arrived, and nothing else has its offsets: record it, so that they are not assigned again."""
     HOLD = "hold"
     """It cannot be used, and nothing else has some of its offsets: leave it in the store."""
     LATE = "late"
@@ -58,24 +59,23 @@ class PlannedSegment:
 
     @property
     def is_known(self) -> bool:
-        """Whether metadata has it, in any state."""
+        """Whether metadata has the segment, in any state."""
         return self.has_row or self.action in (Action.FINISH, Action.KNOWN)
 
     @property
     def metadata(self) -> segment_pb2.RemoteLogSegmentMetadata:
-        """The segment as it was copied."""
         return self.stored.metadata
 
     @property
     def offsets(self) -> range:
-        """All that it spans."""
+        """All offsets that the segment spans."""
         return range(self.metadata.start_offset, self.metadata.end_offset + 1)
 
     @property
     def is_lacking(self) -> bool:
         """Whether its offsets belong to the log, but cannot be read from it."""
-        is_hollow = self.is_finished and bool(self.stored.missing_keys)
-        return is_hollow or self.action in (Action.AWAIT, Action.HOLD)
+        has_no_data = self.is_finished and bool(self.stored.missing_keys)
+        return has_no_data or self.action in (Action.AWAIT, Action.HOLD)
 
     @property
     def is_readable(self) -> bool:
@@ -96,11 +96,11 @@ def partition_key(metadata: segment_pb2.RemoteLogSegmentMetadata) -> PartitionKe
 def by_partition(
     stored: Iterable[segment_pb2.StoredSegment],
 ) -> dict[PartitionKey, list[segment_pb2.StoredSegment]]:
-    """Stored segments of each partition."""
-    found: dict[PartitionKey, list[segment_pb2.StoredSegment]] = defaultdict(list)
-    for each in stored:
-        found[partition_key(each.metadata)].append(each)
-    return dict(found)
+    """Groups stored segments by partition."""
+    groups: dict[PartitionKey, list[segment_pb2.StoredSegment]] = defaultdict(list)
+    for segment in stored:
+        groups[partition_key(segment.metadata)].append(segment)
+    return dict(groups)
 
 
 def plan_partition(
@@ -121,34 +121,36 @@ def plan_partition(
         accepted: the partition's accepted gaps.
         lineage: the leader's epochs, or empty to rely on those of the segments. With None, no segment is late.
     """
-    rows = {each.segment_id.id: each for each in known}
-    kept = [each for each in known if each.state == FINISHED]
+    rows = {row.segment_id.id: row for row in known}
+    kept = [row for row in known if row.state == FINISHED]
     if offline:
-        stored_ids = {each.metadata.segment_id.id for each in stored}
-        kept = [each for each in kept if each.segment_id.id in stored_ids]
+        stored_ids = {segment.metadata.segment_id.id for segment in stored}
+        kept = [row for row in kept if row.segment_id.id in stored_ids]
     late = set() if lineage is None else late_segments(stored, kept, rows.keys(), lineage)
     new = [
-        each.metadata
-        for each in stored
-        if (row := rows.get(each.metadata.segment_id.id)) is None
+        segment.metadata
+        for segment in stored
+        if (row := rows.get(segment.metadata.segment_id.id)) is None
         or (offline and row.state == STARTED)
     ]
-    new = [each for each in new if each.segment_id.id not in late]
+    new = [segment for segment in new if segment.segment_id.id not in late]
     choice = choose_segments(stored, kept, new, accepted, offline=offline)
-    new_ids = {each.segment_id.id for each in new}
-    kept = [each for each in kept if each.segment_id.id in choice.used]
+    new_ids = {segment.segment_id.id for segment in new}
+    kept = [row for row in kept if row.segment_id.id in choice.used]
     planned = []
     # For equal start offsets, the longer segment sorts first and supersedes the other.
-    for each in sorted(stored, key=_longest_first):
-        metadata, name = each.metadata, each.metadata.segment_id.id
-        row = rows.get(name)
-        if name in late:
+    for segment in sorted(stored, key=_longest_first):
+        metadata, segment_id = segment.metadata, segment.metadata.segment_id.id
+        row = rows.get(segment_id)
+        if segment_id in late:
             action = Action.LATE
-        elif name not in choice.used and name in new_ids:
-            action = _for_unused(each, choice, has_row=row is not None)
+        elif segment_id not in choice.used and segment_id in new_ids:
+            action = _action_for_unused(segment, choice, has_row=row is not None)
         elif row is not None:
-            # Metadata retires a finished one when its replacement is finished. A running manager knows its own.
-            action = Action.KNOWN if each.missing_keys else _for_known(row, now_ms, offline)
+            # Metadata retires a finished segment when its replacement is finished, and a running manager completes its own copies.
+            action = (
+                Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
+            )
         elif not metadata.HasField("rewrite") and any(
             _supersedes(other, metadata) for other in kept
         ):
@@ -159,7 +161,7 @@ def plan_partition(
             kept.append(metadata)
         planned.append(
             PlannedSegment(
-                stored=each,
+                stored=segment,
                 action=action,
                 has_row=row is not None,
                 is_finished=row is not None and row.state == FINISHED,
@@ -168,11 +170,13 @@ def plan_partition(
     return planned
 
 
-def _for_unused(stored: segment_pb2.StoredSegment, choice: Choice, *, has_row: bool) -> Action:
-    name = stored.metadata.segment_id.id
-    if name in choice.awaited:
+def _action_for_unused(
+    stored: segment_pb2.StoredSegment, choice: Choice, *, has_row: bool
+) -> Action:
+    segment_id = stored.metadata.segment_id.id
+    if segment_id in choice.awaited:
         return Action.AWAIT
-    if name in choice.held:
+    if segment_id in choice.held:
         return Action.HOLD
     is_second_copy = stored.missing_keys and not (has_row or stored.metadata.HasField("rewrite"))
     return Action.SUPERSEDED if is_second_copy else Action.RETIRE
@@ -188,7 +192,9 @@ def _longest_first(stored: segment_pb2.StoredSegment) -> tuple[int, int, int, st
     )
 
 
-def _for_known(row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int, offline: bool) -> Action:
+def _action_for_known(
+    row: segment_pb2.RemoteLogSegmentMetadata, now_ms: int, offline: bool
+) -> Action:
     is_old = row.event_timestamp_ms < now_ms - ABANDONED_AFTER_MS
     # A running manager rolls back the output of a rewrite, whose inputs are still there.
     is_abandoned = offline or (is_old and not row.HasField("rewrite"))
@@ -219,11 +225,13 @@ def _lineage(epochs: Mapping[int, int], start: int, end: int) -> dict[int, int]:
 
 def find_gaps(planned: Sequence[PlannedSegment]) -> Sequence[range]:
     """The offsets from a partition's first stored segment to its last that cannot be read from any."""
-    whole = range(planned[0].offsets.start, max(each.offsets.stop for each in planned))
-    return merged([*without([whole], (each.offsets for each in planned)), *find_losses(planned)])
+    whole = range(planned[0].offsets.start, max(segment.offsets.stop for segment in planned))
+    return merged(
+        [*without([whole], (segment.offsets for segment in planned)), *find_losses(planned)]
+    )
 
 
 def find_losses(planned: Sequence[PlannedSegment]) -> Sequence[range]:
     """The gaps for which the store has a segment that cannot be used."""
-    lacking = (each.offsets for each in planned if each.is_lacking)
-    return without(lacking, (each.offsets for each in planned if each.is_readable))
+    lacking = (segment.offsets for segment in planned if segment.is_lacking)
+    return without(lacking, (segment.offsets for segment in planned if segment.is_readable))

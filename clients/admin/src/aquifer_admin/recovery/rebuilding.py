@@ -34,7 +34,7 @@ _REASON = "rebuilt from the object store"
 _LISTING_S = 24 * 3600.0
 
 AcceptedGaps = Mapping[tuple[str, int], Sequence[range]]
-"""By topic id and partition."""
+"""The offsets whose loss an operator has accepted, by topic id and partition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +53,7 @@ class Holdings:
 async def read_holdings(storage: Storage, topic: str | None, progress: Progress) -> Holdings:
     """Every segment of the store, or of one topic name; corrupt manifests do not hide the others."""
     advance = progress("reading manifests", None)
-    found: list[segment_pb2.StoredSegment] = []
+    segments: list[segment_pb2.StoredSegment] = []
     owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
     damage = None
     listing = storage.list_stored_segments.within(_LISTING_S)
@@ -62,7 +62,7 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
             async for answer in listed:
                 where = answer.segment.metadata.segment_id.topic_id_partition
                 if topic in (None, where.topic):
-                    found.append(answer.segment)
+                    segments.append(answer.segment)
                     if answer.cluster_id:
                         owners[where.topic_id].add(
                             SegmentOwner(cluster_id=answer.cluster_id, external=answer.external)
@@ -70,7 +70,7 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
                     advance(1)
     except CorruptDataError as error:
         damage = error.message
-    return Holdings(segments=found, damage=damage, owners=dict(owners))
+    return Holdings(segments=segments, damage=damage, owners=dict(owners))
 
 
 async def plan_segments(
@@ -103,7 +103,8 @@ async def plan_segments(
         unknown = [
             _partition(key)
             for key, rows in zip(keys, known, strict=True)
-            if {x.metadata.segment_id.id for x in stored[key]} - {x.segment_id.id for x in rows}
+            if {segment.metadata.segment_id.id for segment in stored[key]}
+            - {row.segment_id.id for row in rows}
         ]
         epochs = {} if offline or not unknown else await lineages(unknown)
     now_ms = time.time_ns() // 1_000_000
@@ -129,18 +130,18 @@ async def write_segments(
     refused: dict[str, str] = {}
 
     async def write_partition(segments: Sequence[PlannedSegment]) -> None:
-        is_whole = True
+        none_refused = True
         for segment in segments:
             try:
                 if segment.action is not Action.RETIRE:
                     await _write(peer, segment, FINISHED)
-                elif is_whole:
-                    # It is refused if metadata has deleted it already; a scrub then removes it.
+                elif none_refused:
+                    # The write is refused if metadata has deleted the segment already; a scrub then removes it.
                     with suppress(PreconditionError):
                         await _write(peer, segment, DELETING)
             except (PreconditionError, InvalidRequestError) as error:
                 refused[segment.metadata.segment_id.id] = error.message
-                is_whole = False
+                none_refused = False
             advance(1)
 
     await in_parallel(write_partition(segments) for segments in missing.values())
@@ -148,15 +149,15 @@ async def write_segments(
 
 
 def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
-    """A segment is retired only after what replaces it is recorded."""
-    yield from (each for each in segments if each.action in (Action.ADD, Action.FINISH))
-    yield from (each for each in segments if each.action is Action.RETIRE)
+    """Yields the segments to write. Retirements come last, so that their replacements are recorded first."""
+    yield from (segment for segment in segments if segment.action in (Action.ADD, Action.FINISH))
+    yield from (segment for segment in segments if segment.action is Action.RETIRE)
 
 
 async def _write(
     peer: Metadata, segment: PlannedSegment, state: segment_pb2.RemoteLogSegmentState.ValueType
 ) -> None:
-    """Write without a leader epoch, since there is no leader during a rebuild."""
+    """Adds a segment if necessary and sets its state. No leader epoch is sent, since a rebuild has no leader."""
     metadata = segment.metadata
     if not segment.is_known:
         started = segment_pb2.RemoteLogSegmentMetadata()

@@ -28,7 +28,7 @@ async def revise_gaps(
     metadata: Metadata, topic_id: str, partition: int, field: str, ranges: Sequence[range]
 ) -> None:
     """Sends a partition's offsets as the `lost` or the `found` ones of `ReviseGaps`."""
-    gaps = [gap_to_pb(Gap(partition, each.start, each.stop)) for each in ranges]
+    gaps = [gap_to_pb(Gap(partition, offsets.start, offsets.stop)) for offsets in ranges]
     for start in range(0, len(gaps), _GAPS_PER_REQUEST):
         await metadata.revise_gaps(
             topic_id=topic_id, **{field: gaps[start : start + _GAPS_PER_REQUEST]}
@@ -59,7 +59,10 @@ async def find_arrived(
 async def _has_records(
     storage: Storage, segment: segment_pb2.RemoteLogSegmentMetadata, offsets: range
 ) -> bool:
-    """A segment that was tiered after the loss spans the gap without them. Compaction passes no open gap."""
+    """Whether a segment holds records at these offsets.
+
+    A segment that was tiered after the loss spans the gap without them. Compaction never passes a gap that is not accepted.
+    """
     with suppress(RemoteResourceNotFoundError, CorruptDataError):
         await storage.describe_segment(metadata=segment)
         if segment.rewrite.compacted_below > offsets.start:
@@ -68,7 +71,7 @@ async def _has_records(
             pieces = await storage.fetch_records(
                 metadata=segment, fetch_offset=offset, max_bytes=1, min_one_batch=True
             )
-            if not (data := b"".join(each.data for each in pieces)):
+            if not (data := b"".join(piece.data for piece in pieces)):
                 return False
             batch = RecordBatch(data)
             is_padding = batch.is_control and min(batch.producer_id, batch.max_timestamp_ms) < 0
@@ -81,8 +84,8 @@ async def _has_records(
 async def _in_journal(journal: JournalStore, where: TopicIdPartition, gap: range) -> list[range]:
     key, offset, held = log_key(where.topic_id, where.partition), gap.start, list[range]()
     while offset < gap.stop and (chunks := await journal.chunks({key: offset})):
-        entries = split_entries(b"".join(each.entries for each in chunks))
-        batches = (batch_of(each) for each in entries if each[0] == Kind.BATCH)
-        held = merged([*held, *(range(each.base_offset, each.next_offset) for each in batches)])
+        entries = split_entries(b"".join(chunk.entries for chunk in chunks))
+        batches = (batch_of(entry) for entry in entries if entry[0] == Kind.BATCH)
+        held = merged([*held, *(range(batch.base_offset, batch.next_offset) for batch in batches)])
         offset = chunks[-1].end_offset
     return held

@@ -17,7 +17,7 @@ from aquifer_admin.services.connection import Session
 _LOGS_PER_REQUEST: Final = 200
 
 Lineages = Mapping[tuple[str, int], Sequence[LeaderEpochEntry]]
-"""By topic id and partition."""
+"""The leader's epochs with their start offsets, by topic id and partition."""
 ReadLineages = Callable[[Sequence[TopicIdPartition]], Awaitable[Lineages]]
 
 
@@ -25,14 +25,14 @@ async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]
     """The leader epochs of the partitions whose leaders answer."""
     snapshot = await session.metadata.snapshot()
     leaders = {
-        (topic.topic_id, each.partition): each.leader
+        (topic.topic_id, partition.partition): partition.leader
         for topic in snapshot.topics
-        for each in topic.partitions
+        for partition in topic.partitions
     }
-    asked = ((leaders.get((each.topic_id, each.partition), -1), each) for each in partitions)
+    asked = ((leaders.get((where.topic_id, where.partition), -1), where) for where in partitions)
     return {
         (log.topic_id_partition.topic_id, log.topic_id_partition.partition): [
-            LeaderEpochEntry(each.epoch, each.start_offset) for each in log.leader_epochs
+            LeaderEpochEntry(entry.epoch, entry.start_offset) for entry in log.leader_epochs
         ]
         for _, log in await _describe(session, snapshot, asked)
     }
@@ -45,24 +45,30 @@ async def only_on_followers(
     partitions: Sequence[TopicIdPartition],
 ) -> list[tuple[int, int, range]]:
     """Partition, broker id and offsets of the records that a follower has on its disk, and its leader no longer has."""
-    followed = [each for each in partitions if topic.partitions[each.partition].replicas[1:]]
-    asked = ((one, each) for each in followed for one in topic.partitions[each.partition].replicas)
+    followed = [where for where in partitions if topic.partitions[where.partition].replicas[1:]]
+    asked = (
+        (replica, where)
+        for where in followed
+        for replica in topic.partitions[where.partition].replicas
+    )
     logs = await _describe(session, snapshot, asked)
     leaders = {log.topic_id_partition.partition: log for _, log in logs if log.leader}
-    found = []
+    held = []
     for broker_id, log in logs:
         if (leader := leaders.get(number := log.topic_id_partition.partition)) is not None:
             start = max(log.local_log_start_offset, leader.log_start_offset)
             if offsets := range(start, min(log.high_watermark, leader.local_log_start_offset)):
-                found.append((number, broker_id, offsets))
-    return found
+                held.append((number, broker_id, offsets))
+    return held
 
 
 async def _describe(
     session: Session, snapshot: ClusterSnapshot, asked: Iterable[tuple[int, TopicIdPartition]]
 ) -> list[tuple[int, LogDescription]]:
-    """Takes and returns broker ids with their logs. A broker that is down or fails is left out."""
-    addresses = {each.broker_id: each.broker_log_address for each in snapshot.brokers if each.alive}
+    """Describes each log on the broker that it is paired with. A broker that is down or fails is left out."""
+    addresses = {
+        broker.broker_id: broker.broker_log_address for broker in snapshot.brokers if broker.alive
+    }
     queries: defaultdict[int, list[DescribeLog]] = defaultdict(list)
     for broker_id, where in asked:
         if addresses.get(broker_id):
@@ -72,8 +78,8 @@ async def _describe(
         broker, logs = session.broker(addresses[broker_id]), list[LogDescription]()
         with suppress(AquiferError):
             for start in range(0, len(queries[broker_id]), _LOGS_PER_REQUEST):
-                some = queries[broker_id][start : start + _LOGS_PER_REQUEST]
-                logs += (await broker.describe_logs(logs=some)).logs
-        return [(broker_id, each) for each in logs if not each.missing]
+                page = queries[broker_id][start : start + _LOGS_PER_REQUEST]
+                logs += (await broker.describe_logs(logs=page)).logs
+        return [(broker_id, log) for log in logs if not log.missing]
 
-    return [each for some in await in_parallel(map(ask, queries)) for each in some]
+    return [log for logs in await in_parallel(map(ask, queries)) for log in logs]

@@ -8,7 +8,7 @@ from aquifer_admin.services.connection import Session
 
 
 async def audit_returned_topic(session: Session, topic: str) -> list[Finding]:
-    """What it has lost, and whether the cluster manifest has it again."""
+    """Reports what the topic has lost, and warns if the cluster manifest may not include it yet."""
     state = await session.metadata.recovery_state()
     audit = await read_audit(session, topic)
     findings = list(audit.findings)

@@ -56,7 +56,7 @@ async def scrub_topic(
         await losses.forget_arrived(wal)
     if options.accept_loss:
         await losses.accept()
-        wal = wal and [each for each in wal if each.offsets is None]
+        wal = wal and [loss for loss in wal if loss.offsets is None]
     mirror = None
     # A rehearsal's generation of the journal is not in the store.
     if is_coordinated(topic.configs) and not (await session.storage.get_capabilities()).read_only:
@@ -75,21 +75,21 @@ async def _require_no_better_replica(
     partitions: Sequence[TopicIdPartition],
     options: ScrubOptions,
 ) -> None:
-    """Only leaders copy segments, so a follower must lead before what it alone has can be healed."""
+    """Refuses to accept a loss while a follower has the records. Only leaders copy segments, so that follower must lead first."""
     if is_coordinated(topic.configs):
         return
     if not (held := await only_on_followers(session, snapshot, topic, partitions)):
         return
     numbers = {number for number, _, _ in held}
-    suspects = [each for each in partitions if each.partition in numbers]
-    looking = replace(options, heal=False, accept_loss=False)
+    suspects = [where for where in partitions if where.partition in numbers]
+    check_only = replace(options, heal=False, accept_loss=False)
     lost = [
-        (number, range(each.segment.start_offset, each.segment.end_offset + 1))
-        for number, each in (await _scrub_segments(session, suspects, looking)).findings
-        if each.action in ("missing", "corrupt") and not each.remedy
+        (number, range(finding.segment.start_offset, finding.segment.end_offset + 1))
+        for number, finding in (await _scrub_segments(session, suspects, check_only)).findings
+        if finding.action in ("missing", "corrupt") and not finding.remedy
     ]
-    for number, broker_id, local in sorted(held, key=lambda each: each[2].start):
-        for offsets in (each for partition, each in lost if partition == number):
+    for number, broker_id, local in sorted(held, key=lambda replica: replica[2].start):
+        for offsets in (span for partition, span in lost if partition == number):
             if shared := range(max(local.start, offsets.start), min(local.stop, offsets.stop)):
                 raise PreconditionError(
                     f"no loss is accepted, because broker {broker_id} still has offsets {offsets_text(shared)} of"
@@ -111,12 +111,12 @@ async def _scrub_segments(
             heal=options.heal,
             discard_lost=options.accept_loss,
             shallow=options.shallow,
-            gaps=[each for each in gaps if each.partition == where.partition],
+            gaps=[gap for gap in gaps if gap.partition == where.partition],
         )
 
     answers, failed = await in_turn(partitions, scrub)
     return Scrubbed(
-        findings=[(number, each) for number, answer in answers for each in answer.actions],
+        findings=[(number, action) for number, answer in answers for action in answer.actions],
         errors=[(where.partition, error) for where, error in failed],
         truncated=[number for number, answer in answers if answer.more],
     )

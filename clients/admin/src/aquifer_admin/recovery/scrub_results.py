@@ -27,13 +27,13 @@ class Scrubbed:
     """What a scrub has found.
 
     Attributes:
-        findings, errors: of segments, each with its partition.
+        findings, errors: the damaged segments and the failed checks, each with its partition number.
         truncated: the partitions that have more findings.
-        wal: None if the topic cannot have WAL files.
-        mirror: None if the topic is not coordinated. All such topics share the journal's mirror.
-        audit: None for a partition that was named by topic id, since its topic may be deleted.
+        wal: the records in damaged WAL files; None if the topic cannot have WAL files.
+        mirror: the damage to the journal's mirror, which all coordinated topics share; None for other topics.
+        audit: the audit's findings; None for a partition that was named by topic id, since its topic may be deleted.
         accepted: all gaps that an operator has accepted, now or before.
-        other_plugin_segments: those that were left out because Aquifer's store never had them.
+        other_plugin_segments: the number of segments that were skipped because Aquifer's store never had them.
         lost_remedy: what to do about lost records, if they cannot be accepted with this command.
     """
 
@@ -52,21 +52,23 @@ class Scrubbed:
         """Whether everything was checked, and no problem remains."""
         return (
             not (self.errors or self.truncated or self.wal or self.mirror)
-            and all(each.healed for _, each in self.findings)
-            and not any(each.is_error for each in self.audit or ())
+            and all(finding.healed for _, finding in self.findings)
+            and not any(finding.is_error for finding in self.audit or ())
         )
 
     @property
     def has_loss_to_accept(self) -> bool:
         """Whether records of an existing topic stay unreadable."""
-        unhealed = any(not each.healed and each.action != "extra" for _, each in self.findings)
+        unhealed = any(
+            not finding.healed and finding.action != "extra" for _, finding in self.findings
+        )
         return self.audit is not None and (unhealed or bool(self.wal))
 
     @property
     def unhealable_records(self) -> int:
         """The number of offsets in missing or corrupt segments that have no remedy."""
         return sum(
-            each.segment.end_offset - each.segment.start_offset + 1
-            for _, each in self.findings
-            if each.action in ("missing", "corrupt") and not each.remedy
+            finding.segment.end_offset - finding.segment.start_offset + 1
+            for _, finding in self.findings
+            if finding.action in ("missing", "corrupt") and not finding.remedy
         )

@@ -15,11 +15,11 @@ _Segments = dict[str, RemoteLogSegmentMetadata]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choice:
-    """Segment ids. The used segments have all offsets of those that are in none of the sets.
+    """The ids of the chosen segments. A segment in none of the sets is redundant: the used ones have all its offsets.
 
     Attributes:
         used: Their data is in the store, and no later generation replaces them.
-        awaited: Their data is not, and they share no offset with another that is used or awaited.
+        awaited: Their data has not arrived, and they share no offset with another that is used or awaited.
         held: The others that cannot be used, and have offsets that no used one has.
     """
 
@@ -36,33 +36,33 @@ def choose_segments(
     *,
     offline: bool,
 ) -> Choice:
-    """Only a segment whose data is in the store replaces others, and none is used if it could return an erased key.
+    """Chooses a partition's segments. A segment replaces others only if its data is stored, and none that could return an erased key is used.
 
     Args:
         stored: The partition's segments in the store.
-        finished: Those that metadata serves.
+        finished: The segments that metadata serves.
         new: The stored ones that metadata could still finish.
         accepted: The partition's accepted gaps.
         offline: No broker is running. Otherwise nothing is awaited, and the new segments are late.
     """
-    messages = {each.segment_id.id: each for each in (*finished, *new)}
-    incomplete = {each.metadata.segment_id.id for each in stored if each.missing_keys}
-    if not incomplete and not any(each.HasField("rewrite") for each in messages.values()):
+    messages = {segment.segment_id.id: segment for segment in (*finished, *new)}
+    incomplete = {segment.metadata.segment_id.id for segment in stored if segment.missing_keys}
+    if not incomplete and not any(message.HasField("rewrite") for message in messages.values()):
         return Choice(used=messages.keys())
-    # A manifest says more than its row.
-    messages |= {each.metadata.segment_id.id: each.metadata for each in stored}
-    everything = {name: segment_metadata_from_pb(each) for name, each in messages.items()}
-    served = {each.segment_id.id for each in finished}
-    unserved = {each.segment_id.id: everything[each.segment_id.id] for each in new}
+    # A segment's manifest has more detail than its row in the database.
+    messages |= {segment.metadata.segment_id.id: segment.metadata for segment in stored}
+    everything = {name: segment_metadata_from_pb(message) for name, message in messages.items()}
+    served = {segment.segment_id.id for segment in finished}
+    unserved = {segment.segment_id.id: everything[segment.segment_id.id] for segment in new}
     candidates = {name: everything[name] for name in served} | unserved
     unsafe = _passed_by_compaction(unserved, candidates, accepted, offline=offline)
     while True:
         used = _newest(_except(candidates, incomplete | unsafe))
-        hollow = {name: candidates[name] for name in served & incomplete}
+        without_data = {name: candidates[name] for name in served & incomplete}
         arriving = {name: unserved[name] for name in (unserved.keys() & incomplete) - unsafe}
-        awaited = _sole_holders(arriving, used | hollow) if offline else {}
+        awaited = _sole_holders(arriving, used | without_data) if offline else {}
         spare = _except(candidates, incomplete | unsafe | used.keys())
-        if not (more := _unsafe(used | hollow | awaited, spare, served, everything)):
+        if not (more := _unsafe(used | without_data | awaited, spare, served, everything)):
             break
         unsafe |= more
     unused = _except(unserved, used.keys() | awaited.keys())
@@ -75,28 +75,29 @@ def _newest(segments: _Segments) -> _Segments:
 
 
 def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
+    """Chooses incomplete segments that overlap neither `taken` nor each other, preferring later generations and longer segments."""
     chosen: _Segments = {}
-    for name, each in sorted(
+    for name, segment in sorted(
         incomplete.items(), key=lambda item: (-item[1].generation, -len(_offsets(item[1])), item[0])
     ):
-        if not _touches(each, map(_offsets, (*taken.values(), *chosen.values()))):
-            chosen[name] = each
+        if not _overlaps(segment, map(_offsets, (*taken.values(), *chosen.values()))):
+            chosen[name] = segment
     return chosen
 
 
 def _passed_by_compaction(
     new: _Segments, candidates: _Segments, accepted: Sequence[range], *, offline: bool
 ) -> set[str]:
-    """Compaction goes on once a gap is accepted, so what comes back there may have a key that was erased since.
+    """Returns the new segments in accepted gaps that compaction has passed, since they may have a key that was erased meanwhile.
 
-    A segment that reaches into a gap can also have been tiered after the loss. That one is not late.
+    A segment that only reaches into a gap may have been tiered after the loss, so an offline rebuild keeps it.
     """
     return {
         name
-        for name, each in (new.items() if accepted else ())
-        if (not without([_offsets(each)], accepted) if offline else _touches(each, accepted))
+        for name, segment in (new.items() if accepted else ())
+        if (not without([_offsets(segment)], accepted) if offline else _overlaps(segment, accepted))
         and any(
-            other.is_compacted and other.end_offset > each.end_offset
+            other.is_compacted and other.end_offset > segment.end_offset
             for other in candidates.values()
         )
     }
@@ -105,14 +106,20 @@ def _passed_by_compaction(
 def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Segments) -> set[str]:
     """Segments to take out of a log in which a value may have outlived its tombstone; none if it is consistent.
 
-    Those without the tombstone go if earlier generations can take their place. Otherwise the one with the value goes.
+    The segments that lack the tombstone are taken out if earlier generations can replace them; otherwise the one with the value is.
     """
     erasing = {
-        name: each for name, each in log.items() if each.rewrite and each.rewrite.erased_after
+        name: segment
+        for name, segment in log.items()
+        if segment.rewrite and segment.rewrite.erased_after
     }
-    outputs = [each for each in _except(everything, log.keys()).values() if each.is_compacted]
-    for name, each in sorted(log.items(), key=lambda item: item[1].start_offset) if erasing else ():
-        later = {key for key, other in erasing.items() if has_outlived(each, other, outputs)}
+    outputs = [
+        segment for segment in _except(everything, log.keys()).values() if segment.is_compacted
+    ]
+    for name, segment in (
+        sorted(log.items(), key=lambda item: item[1].start_offset) if erasing else ()
+    ):
+        later = {key for key, other in erasing.items() if has_outlived(segment, other, outputs)}
         if name in served:
             later -= served
         elif later & served or any(_lacks(spare, log[key]) for key in later):
@@ -126,9 +133,10 @@ def _lacks(segments: _Segments, wanted: RemoteLogSegmentMetadata) -> bool:
     return bool(without([_offsets(wanted)], map(_offsets, segments.values())))
 
 
-def _touches(segment: RemoteLogSegmentMetadata, ranges: Iterable[range]) -> bool:
+def _overlaps(segment: RemoteLogSegmentMetadata, ranges: Iterable[range]) -> bool:
     return any(
-        each.start <= segment.end_offset and segment.start_offset < each.stop for each in ranges
+        offsets.start <= segment.end_offset and segment.start_offset < offsets.stop
+        for offsets in ranges
     )
 
 
@@ -137,4 +145,4 @@ def _offsets(segment: RemoteLogSegmentMetadata) -> range:
 
 
 def _except(segments: _Segments, names: AbstractSet[str]) -> _Segments:
-    return {name: each for name, each in segments.items() if name not in names}
+    return {name: segment for name, segment in segments.items() if name not in names}

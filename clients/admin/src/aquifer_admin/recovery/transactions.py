@@ -18,14 +18,16 @@ class Ended:
 
 
 async def end_hanging(session: Session, request: EndHangingTransactionsRequest) -> Ended:
-    """Asks every running broker, even if one fails. May be repeated.
+    """Asks every running broker to end the hanging transactions, even if one broker fails. Safe to repeat.
 
     Raises:
         PreconditionError: No broker can be asked.
     """
     brokers = (await session.metadata.snapshot()).brokers
     addresses = [
-        each.broker_log_address for each in brokers if each.alive and each.broker_log_address
+        broker.broker_log_address
+        for broker in brokers
+        if broker.alive and broker.broker_log_address
     ]
     if not addresses:
         raise PreconditionError(
@@ -39,5 +41,7 @@ async def end_hanging(session: Session, request: EndHangingTransactionsRequest) 
         except AquiferError as error:
             errors.append(error)
         else:
-            partitions += [(each.topic, each.partition) for each in response.partitions]
+            partitions += [
+                (partition.topic, partition.partition) for partition in response.partitions
+            ]
     return Ended(partitions=partitions, errors=errors)

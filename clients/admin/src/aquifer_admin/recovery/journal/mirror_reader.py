@@ -18,13 +18,13 @@ from aquifer_admin.recovery.journal.spool import Spool
 
 @dataclass(slots=True)
 class Generation:
-    """What its rounds say besides the entries in the spool.
+    """What was read of one generation of the journal, besides the entries in the spool.
 
     Attributes:
-        bounds: The highest of each field, for every log that has an entry.
+        bounds: The highest value of each bound, for every log that has an entry.
         floor: Every batch in a file of this WAL epoch or an earlier one is decided.
-        wal_epoch: The highest of any round.
-        is_used: An owner has written more than floors, so brokers have run.
+        wal_epoch: The highest WAL epoch of any round.
+        is_used: A coordinator has written entries other than floors, so brokers have run.
         first_epochs: By term, the lowest WAL epoch of its rounds.
     """
 
@@ -46,24 +46,28 @@ class Generation:
 
     @property
     def last_sequence(self) -> int:
-        """Of the rounds that were found; 0 if none."""
+        """The highest sequence number of the rounds that were found; 0 if there are none."""
         return max((last for _, last, _ in self._runs), default=0)
 
     def add(self, rounds: Sequence[Round], spool: Spool) -> None:
-        """Takes consecutive rounds, in any order of calls. Raises `CorruptDataError`."""
-        for each in rounds:
+        """Adds a run of consecutive rounds. Runs may be added in any order. Raises `CorruptDataError`."""
+        for round_ in rounds:
             spool.add_entries(
-                each.term, [entry for entry in each.entries() if self._note(each, *entry)]
+                round_.term, [entry for entry in round_.entries() if self._note(round_, *entry)]
             )
-            self.wal_epoch = max(self.wal_epoch, each.wal_epoch)
-            first = self.first_epochs.get(each.term, each.wal_epoch)
-            self.first_epochs[each.term] = min(first, each.wal_epoch)
+            self.wal_epoch = max(self.wal_epoch, round_.wal_epoch)
+            first = self.first_epochs.get(round_.term, round_.wal_epoch)
+            self.first_epochs[round_.term] = min(first, round_.wal_epoch)
         if rounds:
             last = rounds[-1]
             self._runs.append((rounds[0].head.sequence, last.head.sequence, last.wal_epoch))
 
     def missing_rounds(self, *, deletable: bool) -> list[range]:
-        """Those before the last one. Rounds are `deletable` unless they follow one above the floor (J6)."""
+        """Returns the sequence numbers that are missing before the last round.
+
+        Without `deletable`, a gap counts only if it follows a round above the floor, since older rounds are deleted once they are
+        tiered.
+        """
         missing = []
         reached, reached_epoch = start_of(self.number).sequence, 0
         for first, last, wal_epoch in sorted(self._runs):
@@ -73,7 +77,7 @@ class Generation:
         return missing
 
     def _note(self, written: Round, key: LogKey, entry: bytes) -> bool:
-        """Returns whether the entry belongs in the spool."""
+        """Records the floor or bounds in an entry, and returns whether the entry belongs in the spool."""
         if entry[0] == Kind.FLOOR:
             if (place := (written.term, written.head.sequence)) >= self._floor_round:
                 self._floor_round, self.floor = place, decode_floor(entry)
@@ -94,66 +98,70 @@ async def read_journal(
     therefore starts from the same objects, and from any that were restored since.
 
     Args:
-        mirror: The cluster's.
-        database: Its journal, if it is the same cluster's. It may have rounds that cannot be read from the mirror.
-        spool: An empty one.
-        may_write: Whether to mirror those rounds. A repeat needs them, and the rebuild deletes them from the database.
+        mirror: The cluster's mirror.
+        database: The journal in the database, if that belongs to this cluster. It may have rounds that cannot be read from the mirror.
+        may_write: Whether to mirror the rounds that only the database has. A repeat needs them, and the rebuild deletes them from the database.
     """
     objects: defaultdict[int, list[MirrorObject]] = defaultdict(list)
     for name in await mirror.objects():
         objects[generation_of(name.last_sequence)].append(name)
     shards = (await database.describe()).shards if database else ()
-    in_database = max((generation_of(each.head.sequence) for each in shards), default=0)
+    in_database = max((generation_of(shard.head.sequence) for shard in shards), default=0)
     numbers = sorted({0, *(objects or [in_database])}, reverse=True)
     for number in numbers:
         spool.clear()
-        found = Generation(number)
-        await in_parallel(_read_object(mirror, each, found, spool) for each in objects[number])
+        generation = Generation(number)
+        await in_parallel(_read_object(mirror, name, generation, spool) for name in objects[number])
         if database and shards and in_database == number:
-            mirrored = max((each.last_sequence for each in objects[number]), default=0)
-            await _read_database(database, found, spool, mirror if may_write else None, mirrored)
-        if _is_in_force(found, {each.term for each in objects[number]}):
+            mirrored = max((name.last_sequence for name in objects[number]), default=0)
+            await _read_database(
+                database, generation, spool, mirror if may_write else None, mirrored
+            )
+        if _is_in_force(generation, {name.term for name in objects[number]}):
             break
-    for missing in found.missing_rounds(deletable=False):
-        found.damage.append(f"rounds {missing[0]}-{missing[-1]} are missing from the mirror")
-    return found, max(numbers[0], in_database) + 1
+    for missing in generation.missing_rounds(deletable=False):
+        generation.damage.append(f"rounds {missing[0]}-{missing[-1]} are missing from the mirror")
+    return generation, max(numbers[0], in_database) + 1
 
 
-def _is_in_force(found: Generation, terms: set[int]) -> bool:
+def _is_in_force(generation: Generation, terms: set[int]) -> bool:
+    """Whether a generation was sealed or may have been used, so that a rebuild must continue it and not an earlier one."""
     has_owner = max(terms, default=0) > SEALING_TERM
-    may_have_been_used = has_owner and bool(found.damage or found.missing_rounds(deletable=True))
-    return SEALING_TERM in terms or found.is_used or may_have_been_used
+    may_have_been_used = has_owner and bool(
+        generation.damage or generation.missing_rounds(deletable=True)
+    )
+    return SEALING_TERM in terms or generation.is_used or may_have_been_used
 
 
 async def _read_object(
-    mirror: JournalMirror, name: MirrorObject, found: Generation, spool: Spool
+    mirror: JournalMirror, name: MirrorObject, generation: Generation, spool: Spool
 ) -> None:
     try:
-        found.add(decode_rounds(await mirror.get(name)), spool)
+        generation.add(decode_rounds(await mirror.get(name)), spool)
     except RemoteResourceNotFoundError:
         pass  # A running cluster has deleted it. If it was needed, its rounds or offsets are reported.
     except CorruptDataError as error:
-        found.damage.append(f"mirror object {name.text} is corrupt: {error.message}")
+        generation.damage.append(f"mirror object {name.text} is corrupt: {error.message}")
 
 
 async def _read_database(
     database: JournalStore,
-    found: Generation,
+    generation: Generation,
     spool: Spool,
     mirror: JournalMirror | None,
     mirrored: int,
 ) -> None:
-    readable, missing = found.last_sequence, found.missing_rounds(deletable=False)
+    readable, missing = generation.last_sequence, generation.missing_rounds(deletable=False)
     try:
         async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
-            async for each in rounds:
-                found.add([each], spool)
-                sequence = each.head.sequence
+            async for round_ in rounds:
+                generation.add([round_], spool)
+                sequence = round_.head.sequence
                 is_only_copy = sequence > readable or any(sequence in gap for gap in missing)
                 if mirror is not None and is_only_copy:
                     # A corrupt object keeps its name, so the copies of its rounds need others.
-                    term = each.term if sequence > mirrored else REBUILD_TERM
-                    name = MirrorObject(each.wal_epoch, ONLY_SHARD, term, sequence)
-                    await mirror.put(name, each.data)
+                    term = round_.term if sequence > mirrored else REBUILD_TERM
+                    name = MirrorObject(round_.wal_epoch, ONLY_SHARD, term, sequence)
+                    await mirror.put(name, round_.data)
     except CorruptDataError as error:
-        found.damage.append(f"the journal in the database is corrupt: {error.message}")
+        generation.damage.append(f"the journal in the database is corrupt: {error.message}")

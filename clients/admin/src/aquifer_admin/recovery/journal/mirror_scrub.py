@@ -18,7 +18,7 @@ from aquifer_admin.cluster.lookup import in_parallel
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MirrorDamage:
-    """Its `problem` is `missing`, `corrupt` or `unknown_key`. A missing object has no `name`."""
+    """A damaged part of the mirror. `problem` is `missing`, `corrupt` or `unknown_key`. A missing object has no `name`."""
 
     problem: str
     name: str | None = None
@@ -27,7 +27,7 @@ class MirrorDamage:
 
 @dataclass(frozen=True, slots=True)
 class _Checked:
-    """`first_sequence` is None for an object that was not read; it is then assumed to leave no gap."""
+    """The result of checking an object. If it was not read, `first_sequence` is None and it is assumed to leave no gap."""
 
     name: MirrorObject
     first_sequence: int | None = None
@@ -45,31 +45,35 @@ async def scrub_mirror(
 
     async def listed() -> list[MirrorObject]:
         names = await mirror.objects()
-        return [each for each in names if generation_of(each.last_sequence) == generation]
+        return [name for name in names if generation_of(name.last_sequence) == generation]
 
     # A listing may skip an object that is written meanwhile, and include a later one.
-    settled = max((each.last_sequence for each in await listed()), default=0)
+    settled = max((name.last_sequence for name in await listed()), default=0)
     names = await listed()
     checked = (
-        [_Checked(each) for each in names]
+        [_Checked(name) for name in names]
         if shallow
-        else [each for each in await in_parallel(_check(mirror, name) for name in names) if each]
+        else [
+            result for result in await in_parallel(_check(mirror, name) for name in names) if result
+        ]
     )
     # Read last, so that whatever was deleted so far counts as free.
     use = await database.epoch_use() or EpochUse(
         cluster_id=shards.cluster_id, floor=shards.wal_floor, used=frozenset()
     )
     start = start_of(generation).sequence
-    gaps = [each for each in _gaps(checked, start, use) if each.start <= settled]
+    gaps = [gap for gap in _gaps(checked, start, use) if gap.start <= settled]
     if shard.checkpoint_sequence > max(start, settled):
         gaps.append(range(max(start, settled) + 1, shard.checkpoint_sequence + 1))
-    details = [f"no object has rounds {each[0]}-{each[-1]}" for each in gaps]
+    details = [f"no object has rounds {gap[0]}-{gap[-1]}" for gap in gaps]
     details += _lost_epochs(use.used & used_before.used if used_before else (), names)
     return [
         *_one_per_key(
-            each.damage for each in checked if each.damage and not use.is_free(each.name.wal_epoch)
+            result.damage
+            for result in checked
+            if result.damage and not use.is_free(result.name.wal_epoch)
         ),
-        *(MirrorDamage(problem="missing", detail=each) for each in details),
+        *(MirrorDamage(problem="missing", detail=detail) for detail in details),
     ]
 
 
@@ -94,10 +98,14 @@ async def _check(mirror: JournalMirror, name: MirrorObject) -> _Checked | None:
 
 
 def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[range]:
-    """The absent rounds that cannot have been in a deleted epoch (J6)."""
+    """Yields the missing rounds that cannot have been deleted with their WAL epoch."""
     runs = sorted(
-        (each.first_sequence or each.name.last_sequence, each.first_sequence is None, each.name)
-        for each in checked
+        (
+            result.first_sequence or result.name.last_sequence,
+            result.first_sequence is None,
+            result.name,
+        )
+        for result in checked
     )
     epoch = 0
     for first, is_unread, name in runs:
@@ -107,27 +115,29 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
 
 
 def _has_free(use: EpochUse, first: int, last: int) -> bool:
-    """The epochs jump at a rebuild, so only those are tried at which a free range can start."""
+    """Whether an epoch in the range may be deleted. Epochs jump at a rebuild, so only the possible starts of free ranges are tried."""
     starts = (first, *(end + 1 for _, end in use.used))
-    return any(use.is_free(each) for each in starts if first <= each <= last)
+    return any(use.is_free(epoch) for epoch in starts if first <= epoch <= last)
 
 
 def _lost_epochs(used: Iterable[tuple[int, int]], names: Sequence[MirrorObject]) -> list[str]:
     """Finds the loss of the oldest objects, which looks like their deletion in the sequence of rounds."""
-    stored = {each.wal_epoch for each in names}
+    stored = {name.wal_epoch for name in names}
     return [
         f"no object has the untiered entries of WAL epochs {first}-{last}"
         for first, last in sorted(used)
-        # A range from 0 is no chunk's: it keeps the files from before an unconfirmed rebuild.
-        if first > 0 and not any(first <= each <= last for each in stored)
+        # A range from 0 belongs to no journal chunk: it keeps the files from before an unconfirmed rebuild.
+        if first > 0 and not any(first <= epoch <= last for epoch in stored)
     ]
 
 
-def _one_per_key(found: Iterable[MirrorDamage]) -> list[MirrorDamage]:
-    """A key can be missing for thousands of objects. The first stands for all."""
+def _one_per_key(damages: Iterable[MirrorDamage]) -> list[MirrorDamage]:
+    """Reports each unknown encryption key once, since thousands of objects can need it."""
     groups: dict[object, list[MirrorDamage]] = {}
-    for each in found:
-        groups.setdefault(each.detail if each.problem == "unknown_key" else each, []).append(each)
+    for damage in damages:
+        groups.setdefault(damage.detail if damage.problem == "unknown_key" else damage, []).append(
+            damage
+        )
     return [
         replace(first, detail=f"{first.detail} (and {len(rest)} more)") if rest else first
         for first, *rest in groups.values()

@@ -1,4 +1,4 @@
-"""The steps of a rebuild of the journal."""
+"""Rebuilds the journal: reads the mirror, WAL files and segments, replays each partition, and writes a new generation."""
 
 import sqlite3
 import time
@@ -84,8 +84,9 @@ async def rebuild_journal(
     lacking: Sequence[PlannedSegment] = (),
     keep_stale: bool = False,
 ) -> RebuiltJournal:
-    """Follows the cluster's restore, and is a dry run if that was. `segments` are those that the database gets,
-    and `lacking` those whose offsets cannot be read from them.
+    """Rebuilds the journal after the cluster's restore, as a dry run if the restore was one.
+
+    `segments` are the segments that the database gets, and `lacking` those whose records cannot be read.
 
     Raises:
         PreconditionError: The temporary directory is full.
@@ -125,30 +126,30 @@ class _Rebuild:
         self._first_epochs: dict[int, int] = {}
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
         self._names = dict(zip(ids, restore.result.topics, strict=True))
-        for each in restore.result.known_logs:
-            stamped = each.timestamp_type == "LogAppendTime" if each.timestamp_type else None
-            self._logs[log_key(KafkaUuid.parse(each.topic_id), each.partition)] = Evidence(
-                manifest_epoch=each.leader_epoch,
-                leader_epoch=each.leader_epoch,
-                start_offset=each.log_start_offset,
-                end_offset=each.end_offset,
+        for log in restore.result.known_logs:
+            stamped = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
+            self._logs[log_key(KafkaUuid.parse(log.topic_id), log.partition)] = Evidence(
+                manifest_epoch=log.leader_epoch,
+                leader_epoch=log.leader_epoch,
+                start_offset=log.log_start_offset,
+                end_offset=log.end_offset,
                 log_append_time=stamped,
                 decisions=[
                     Decision(
-                        producer_id=one.producer_id,
-                        producer_epoch=one.producer_epoch,
-                        coordinator_epoch=one.coordinator_epoch,
-                        committed=one.committed,
+                        producer_id=decision.producer_id,
+                        producer_epoch=decision.producer_epoch,
+                        coordinator_epoch=decision.coordinator_epoch,
+                        committed=decision.committed,
                     )
-                    for one in each.decisions
+                    for decision in log.decisions
                 ],
-                decided_from=each.end_offset,
-                accepted=[gap_from_pb(gap).offsets for gap in each.accepted_gaps],
-                is_compacted=each.is_compacted,
+                decided_from=log.end_offset,
+                accepted=[gap_from_pb(gap).offsets for gap in log.accepted_gaps],
+                is_compacted=log.is_compacted,
             )
         self._known = frozenset(self._logs)
         self._handed_over: set[LogKey] = set()
-        # One that is not coordinated in the manifest and appears in the journal has been converted since.
+        # A topic that is not coordinated in the manifest and appears in the journal has been converted since.
         self._restored = frozenset(ids)
         self._ignored = (
             set(map(KafkaUuid.parse, restore.result.excluded_topic_ids)) - self._restored
@@ -160,25 +161,27 @@ class _Rebuild:
         lacking: Sequence[PlannedSegment],
         list_segments: ListSegments,
     ) -> None:
-        """The mirror comes first: a running cluster stores a file before it mirrors the file's batches."""
+        """Collects what is known of each log. The mirror is read first, since a running cluster stores a file before it mirrors its batches."""
         self._progress("reading the journal", None)
         shards = await self._journal.describe()
         self._database = self._journal if shards.cluster_id == self._cluster_id else None
         may_write = bool(self._restore.result.version) and not self._restore.read_only
-        found, self._result.generation = await read_journal(
+        generation, self._result.generation = await read_journal(
             self._mirror, self._database, self._spool, may_write=may_write
         )
-        self._result.damage += found.damage
-        self._first_epochs = found.first_epochs
-        self._lacks_rounds = bool(found.damage)
-        self._files = {each.id: each for each in in_order_of_arrival(await self._wal.scan())}
-        self._floor = max(shards.wal_floor, found.wal_epoch, *(each.epoch for each in self._files))
-        self._take_bounds(found)
-        recent = [each for each in self._files.values() if each.id.epoch > found.floor]
+        self._result.damage += generation.damage
+        self._first_epochs = generation.first_epochs
+        self._lacks_rounds = bool(generation.damage)
+        self._files = {file.id: file for file in in_order_of_arrival(await self._wal.scan())}
+        self._floor = max(
+            shards.wal_floor, generation.wal_epoch, *(file_id.epoch for file_id in self._files)
+        )
+        self._take_bounds(generation)
+        recent = [file for file in self._files.values() if file.id.epoch > generation.floor]
         advance = self._progress("reading WAL files", len(recent))
         for start in range(0, len(recent), _AT_ONCE):
-            await self._read_files(some := recent[start : start + _AT_ONCE])
-            advance(len(some))
+            await self._read_files(files := recent[start : start + _AT_ONCE])
+            advance(len(files))
         self._take_hand_overs()
         self._take_segments(segments)
         self._take_lacking(lacking)
@@ -186,10 +189,11 @@ class _Rebuild:
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
         for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
             self._take_segments(await list_segments(name))
-        if found.is_empty and any(self._segments.values()):
+        if generation.is_empty and any(self._segments.values()):
             self._result.damage.append("the mirror is missing, so recent records may appear twice")
 
     async def write(self, *, keep_stale: bool) -> RebuiltJournal:
+        """Replays each log, and writes the result unless this is a dry run."""
         stale = StaleBatches(
             self._spool, self._first_epochs, self._files, self._wal, lacks_rounds=self._lacks_rounds
         )
@@ -205,9 +209,9 @@ class _Rebuild:
         keys = sorted(self._logs, key=lambda key: (self._name(key), key))
         advance = self._progress("replaying the journal", len(keys))
         for start in range(0, len(keys), _AT_ONCE):
-            some = keys[start : start + _AT_ONCE]
+            page = keys[start : start + _AT_ONCE]
             for key, (tiered, producers) in zip(
-                some, await in_parallel(map(self._start_of, some)), strict=True
+                page, await in_parallel(map(self._read_tiered_state, page)), strict=True
             ):
                 by_key = self._logs[key].is_compacted and not keep_stale
                 verdicts = await stale.judge(key, is_compacted=by_key)
@@ -215,12 +219,12 @@ class _Rebuild:
                 advance(1)
         if writer is not None:
             # A repeat must still be able to keep the stale batches.
-            has_stale = any(each.stale_files for each in self._result.partitions)
+            has_stale = any(partition.stale_files for partition in self._result.partitions)
             await writer.finish(seal=not (self._result.damage or has_stale))
         return self._result
 
-    def _take_bounds(self, found: Generation) -> None:
-        for key, bounds in found.bounds.items():
+    def _take_bounds(self, generation: Generation) -> None:
+        for key, bounds in generation.bounds.items():
             if _topic_of(key) not in self._ignored:
                 self._raise_bounds(key, bounds)
                 self._take_displaced(key)
@@ -232,7 +236,7 @@ class _Rebuild:
         log.end_offset = max(log.end_offset, bounds.released_offset)
 
     def _take_displaced(self, key: LogKey) -> None:
-        """Displaced batches were acknowledged, and are ordered again. Their markers are not."""
+        """Queues the batches whose offsets a database failover gave away, since they were acknowledged. Their markers are dropped."""
         log = self._logs[key]
         for entry in self._spool.take_displaced(key):
             batch = batch_of(entry)
@@ -243,7 +247,7 @@ class _Rebuild:
             elif (file := coordinates_of(batch).file) in self._files:
                 self._spool.add_batch(key, batch, self._files[file].created_ms, was_accepted=True)
             else:
-                self._note(
+                self._note_damage(
                     key,
                     f"WAL file {file}, which had offset {batch.base_offset} before a database"
                     " failover, is missing",
@@ -259,7 +263,7 @@ class _Rebuild:
                 self._names.setdefault(topic_id, where.topic)
                 self._logs.setdefault(key := log_key(topic_id, where.partition), Evidence())
                 if not section.placeholders:
-                    self._note(key, f"its section of WAL file {file.id} is corrupt")
+                    self._note_damage(key, f"its section of WAL file {file.id} is corrupt")
                 for batch in iter_batches(section.placeholders):
                     self._spool.add_batch(key, batch, file.created_ms)
 
@@ -275,32 +279,32 @@ class _Rebuild:
 
     def _take_segments(self, segments: Sequence[Segment]) -> None:
         topic_ids = {str(_topic_of(key)) for key in self._logs}
-        for each in segments:
-            where = each.segment_id.topic_id_partition
+        for segment in segments:
+            where = segment.segment_id.topic_id_partition
             if where.topic_id in topic_ids:
                 self._names.setdefault(topic_id := KafkaUuid.parse(where.topic_id), where.topic)
-                self._segments[key := log_key(topic_id, where.partition)].append(each)
-                self._raise_bounds(key, Bounds(max(each.segment_leader_epochs)))
+                self._segments[key := log_key(topic_id, where.partition)].append(segment)
+                self._raise_bounds(key, Bounds(max(segment.segment_leader_epochs)))
 
     def _take_lacking(self, lacking: Sequence[PlannedSegment]) -> None:
-        """Their offsets were given, whatever has become of the records."""
+        """Adds the segments that cannot be read. Their offsets were assigned, so they must not be used again."""
         topic_ids = {str(_topic_of(key)) for key in self._logs}
-        for each in lacking:
-            where = each.metadata.segment_id.topic_id_partition
+        for segment in lacking:
+            where = segment.metadata.segment_id.topic_id_partition
             if where.topic_id in topic_ids:
                 self._names.setdefault(topic_id := KafkaUuid.parse(where.topic_id), where.topic)
-                self._lacking[key := log_key(topic_id, where.partition)].append(each)
-                epoch = max(each.metadata.segment_leader_epochs)
-                self._raise_bounds(key, Bounds(epoch, released_offset=each.offsets.stop))
+                self._lacking[key := log_key(topic_id, where.partition)].append(segment)
+                epoch = max(segment.metadata.segment_leader_epochs)
+                self._raise_bounds(key, Bounds(epoch, released_offset=segment.offsets.stop))
 
     async def _name_topics(self) -> None:
-        """Finds the names of topics that are newer than the manifest. Of those with one name, the last written stays."""
+        """Finds the names of topics that are newer than the manifest. If several have one name, the last one written is kept."""
         new = [key for key in self._logs if key not in self._known]
         for key in new:
             for file in self._files_of(key) if _topic_of(key) not in self._names else ():
                 with suppress(CorruptDataError, RemoteResourceNotFoundError):
-                    for each in await self._wal.partitions(file):
-                        self._names.setdefault(each.topic_id, each.topic)
+                    for where in await self._wal.partitions(file):
+                        self._names.setdefault(where.topic_id, where.topic)
                     break
         restored = self._restored
         named = [key for key in new if _topic_of(key) in self._names]
@@ -313,24 +317,27 @@ class _Rebuild:
         for key in new:
             if _topic_of(key) not in kept:
                 if _topic_of(key) not in self._names and any(self._spool.entries(key)):
-                    self._note(key, "no WAL file or segment is left to name its topic")
+                    self._note_damage(key, "no WAL file or segment is left to name its topic")
                 del self._logs[key]
 
     def _files_of(self, key: LogKey) -> Collection[WalFileId]:
-        placed = (batch_of(each) for each in self._spool.entries(key) if each[0] == Kind.BATCH)
-        stored = (next(iter_batches(each.placeholder)) for each in self._spool.undecided(key))
-        return {coordinates_of(each).file for each in chain(placed, stored)} & self._files.keys()
+        placed = (batch_of(entry) for entry in self._spool.entries(key) if entry[0] == Kind.BATCH)
+        stored = (next(iter_batches(batch.placeholder)) for batch in self._spool.undecided(key))
+        return {coordinates_of(batch).file for batch in chain(placed, stored)} & self._files.keys()
 
     def _written_ms(self, key: LogKey) -> int:
-        copied = (each.event_timestamp_ms for each in self._segments[key])
-        stored = (self._files[each].created_ms for each in self._files_of(key))
+        copied = (segment.event_timestamp_ms for segment in self._segments[key])
+        stored = (self._files[file].created_ms for file in self._files_of(key))
         return max(chain(copied, stored), default=0)
 
     def _tiered(self, key: LogKey) -> TieredPart:
         segments, start_offset = self._segments[key], self._logs[key].start_offset
 
         def has_journal(offsets: range) -> bool:
-            if any(x.rewrite.erased_after and x.end_offset >= offsets.start for x in segments):
+            if any(
+                segment.rewrite.erased_after and segment.end_offset >= offsets.start
+                for segment in segments
+            ):
                 return False  # The journal has values whose tombstones are gone.
             reached = offsets.start
             for entry in self._spool.entries(key, reached):
@@ -343,38 +350,40 @@ class _Rebuild:
 
         def has_any(offsets: range) -> bool:
             entries = self._spool.entries(key, offsets.start)
-            within = takewhile(lambda each: offset_of(each) < offsets.stop, entries)
-            batches = (batch_of(each) for each in within if each[0] == Kind.BATCH)
-            return any(coordinates_of(each).file in self._files for each in batches)
+            within = takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
+            batches = (batch_of(entry) for entry in within if entry[0] == Kind.BATCH)
+            return any(coordinates_of(batch).file in self._files for batch in batches)
 
         return with_awaited(segments, self._lacking[key], start_offset, has_journal, has_any)
 
     def _gaps(self, key: LogKey) -> list[range]:
         return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
 
-    async def _start_of(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
+    async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
         if self._database is not None:
             for gap in self._gaps(key):
                 await self._fill(self._database, key, gap)
         tiered = self._tiered(key)
         if key not in self._known and key not in self._handed_over and tiered.last is not None:
-            # Nothing says where it began.
-            stored = chain(self._segments[key], (each.metadata for each in self._lacking[key]))
-            first = min(each.start_offset for each in stored)
+            # The log's start is not recorded, so its first segment defines it.
+            stored = chain(
+                self._segments[key], (planned.metadata for planned in self._lacking[key])
+            )
+            first = min(segment.start_offset for segment in stored)
             tiered.start_offset = max(tiered.start_offset, first)
             tiered.gaps = without(tiered.gaps, [range(first)])
         if tiered.last is not None and tiered.end_offset >= tiered.start_offset:
             try:
                 return tiered, await read_producers(self._storage, tiered.last)
             except (CorruptDataError, RemoteResourceNotFoundError) as error:
-                self._note(key, f"its producers are unknown: {error.message}")
+                self._note_damage(key, f"its producers are unknown: {error.message}")
         return tiered, ProducerState()
 
     async def _fill(self, database: JournalStore, key: LogKey, gap: range) -> None:
-        """Chunks hold mirrored entries only, so those of any backup are right."""
+        """Fills a gap from the database's journal chunks. They hold only mirrored entries, so even those of an old backup are valid."""
         offset = gap.start
         while offset < gap.stop and (chunks := await database.chunks({key: offset})):
-            for entry in split_entries(b"".join(each.entries for each in chunks)):
+            for entry in split_entries(b"".join(chunk.entries for chunk in chunks)):
                 batch = batch_of(entry)
                 is_padding = entry[0] == Kind.MARKER and Marker.decode(entry).is_in_gap
                 if batch.last_offset in gap and not is_padding:
@@ -403,9 +412,9 @@ class _Rebuild:
             lost = merged([*log.gaps, *log.unreadable])
             await writer.add_log(stored, self._name(key), log.rewind_offset or 0, lost)
         gaps = without(log.gaps, self._logs[key].accepted)
-        for text in (*(f"offsets {offsets_text(each)} are missing" for each in gaps), *log.damage):
-            self._note(key, text)
-        self._result.awaited.update(each.segment_id.id for each in tiered.awaited)
+        for text in (*(f"offsets {offsets_text(gap)} are missing" for gap in gaps), *log.damage):
+            self._note_damage(key, text)
+        self._result.awaited.update(segment.segment_id.id for segment in tiered.awaited)
         topic_id, partition = split_key(key)
         self._result.partitions.append(
             RebuiltLog(
@@ -430,7 +439,7 @@ class _Rebuild:
     def _name(self, key: LogKey) -> str:
         return self._names.get(topic_id := _topic_of(key)) or str(topic_id)
 
-    def _note(self, key: LogKey, damage: str) -> None:
+    def _note_damage(self, key: LogKey, damage: str) -> None:
         self._result.damage.append(f"{self._name(key)}-{split_key(key)[1]}: {damage}")
 
 

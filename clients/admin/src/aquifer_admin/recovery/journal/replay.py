@@ -34,12 +34,12 @@ class Evidence:
     """What is known of a log besides its entries.
 
     Attributes:
-        manifest_epoch: Its leader epoch when the restored group offsets were committed.
-        leader_epoch: The highest that any source names.
-        end_offset: The mirror has reached it.
+        manifest_epoch: The log's leader epoch when the restored group offsets were committed.
+        leader_epoch: The highest leader epoch that any source names.
+        end_offset: An offset that the mirror is known to have reached.
         log_append_time: The topic's timestamp type; None if it leaves that to the brokers.
-        displaced_aborts: By producer id, the offsets of abort markers that a later owner gave away.
-        decisions: From the manifest. Their markers, if any, are at or after `decided_from`.
+        displaced_aborts: By producer id, the offsets of abort markers that a later coordinator assigned again.
+        decisions: The transaction outcomes in the manifest. Their markers, if any, are at or after `decided_from`.
         accepted: The offsets whose loss an operator has accepted.
     """
 
@@ -56,15 +56,15 @@ class Evidence:
 
 
 class LogReplay:
-    """Run `mirrored` and then `unmirrored` to their ends. They yield the entries from the released offset on.
+    """Rebuilds one log. Exhaust `mirrored` and then `unmirrored`, which yield the entries that follow the tiered part.
 
     Attributes:
-        rewind_offset: Records from this offset on may have had another, when the restored group offsets were committed.
-        reordered_from: First offset given by this rebuild; None if it gave none.
-        left_out: Stored batches that are duplicates, or that a commit would refuse.
+        rewind_offset: Records from this offset on may have had other offsets when the restored group offsets were committed.
+        reordered_from: The first offset that this rebuild assigned; None if it assigned none.
+        left_out: The number of stored batches that are duplicates, or that a commit would refuse.
         stale: The file of each batch that is left out because acknowledged ones have overtaken it.
         overtaken: The offsets of such batches that are appended.
-        overwriting: Those of them that undo later writes of their keys.
+        overwriting: The offsets among them that undo later writes of their keys.
         unreadable: The offsets whose WAL files are missing.
         newest_ms, unbroken_ms: The largest timestamp of the readable entries, and of those before the first loss; -1 for none.
     """
@@ -76,7 +76,7 @@ class LogReplay:
         producers: ProducerState,
         files: Container[WalFileId],
     ) -> None:
-        """`producers` are those at the end of the tiered part, and `files` those in the bucket."""
+        """`producers` is the state at the end of the tiered part, and `files` are the WAL files in the bucket."""
         self.producers = producers
         self.end_offset = tiered.end_offset
         self.gaps = list(tiered.gaps)
@@ -94,15 +94,15 @@ class LogReplay:
         self._files = files
         self._missing_files: dict[WalFileId, int] = {}
         self._leader_epoch = evidence.leader_epoch
-        self._is_stamped = False
+        self._has_append_time = False
         self._last_end, self._last_epoch = tiered.end_offset, max(tiered.released_epoch, 0)
-        self._doubtful: set[int] = set()
+        self._maybe_aborted: set[int] = set()
         # The producers reflect every marker from this offset on.
         self._known_from = 0 if len(producers) else tiered.end_offset
 
     @property
     def bounds(self) -> Bounds:
-        """Those of the rebuilt log."""
+        """The bounds of the rebuilt log."""
         tiered = self._tiered
         return Bounds(
             self._leader_epoch, tiered.start_offset, tiered.released_offset, tiered.released_epoch
@@ -110,18 +110,18 @@ class LogReplay:
 
     @property
     def open_transactions(self) -> int:
-        """They hang until an operator ends them."""
-        return len(self._open())
+        """The number of transactions that are still open after the replay. An operator must end them."""
+        return len(self._open_producers())
 
     def mirrored(self, entries: Iterable[bytes]) -> Iterator[bytes]:
-        """Takes the entries after the tiered part, in order. They keep their offsets, also after a gap."""
+        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap."""
         start = self._tiered.start_offset
-        for found in entries:
-            batch = batch_of(found)
+        for stored in entries:
+            batch = batch_of(stored)
             if batch.base_offset < self.end_offset:
-                continue  # It contradicts a segment. The rest of its offsets are a gap.
+                continue  # The entry contradicts a segment. The rest of its offsets are a gap.
             yield from self._skip_to(batch.base_offset)
-            entry = self._settled(found) if found[0] == Kind.MARKER else found
+            entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
             self._append(entry)
             if self.end_offset > start:
                 self._check(entry, batch)
@@ -134,9 +134,9 @@ class LogReplay:
         now_ms: int,
         verdicts: Mapping[Coordinates, Verdict] | None = None,
     ) -> Iterator[bytes]:
-        """Appends batches in a new leader epoch, so that consumers that have read beyond the mirror notice.
+        """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional one: the outcome of its transaction is unknown. If the mirror is known to
+        No marker follows a transactional batch: the outcome of its transaction is unknown. If the mirror is known to
         lack entries of this log, any of the batches may have been acknowledged, so only superseded ones are left out.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
@@ -144,28 +144,28 @@ class LogReplay:
         mirrored_end, epoch = self.end_offset, self._leader_epoch
         if self.rewind_offset is None:
             self.rewind_offset = mirrored_end
-        for producer in self._open():
+        for producer in self._open_producers():
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
-        for each in batches:
-            if not self._is_admitted(each):
+        for stored in batches:
+            if not self._is_admitted(stored):
                 continue
-            where = coordinates_of(RecordBatch(each.placeholder))
+            where = coordinates_of(RecordBatch(stored.placeholder))
             verdict = verdicts.get(where) if verdicts else None
             is_spare = verdict is Verdict.SUPERSEDED or (verdict is Verdict.LEAVE_OUT and is_whole)
-            if is_spare and not each.was_accepted:
+            if is_spare and not stored.was_accepted:
                 self.stale.append(where.file)
                 continue
             self.reordered_from, first = mirrored_end, self.end_offset
-            self._append(entry := self._placed(each, epoch))
+            self._append(entry := self._placed(stored, epoch))
             self._check(entry, batch_of(entry))
             self._note_overtaken(range(first, self.end_offset), verdict)
             yield entry
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
-            # A copy ends with its last entry.
+            # A broker's view of the log ends with its last entry, so a final gap needs one.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
         # The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell.
-        for producer in () if self._is_stamped else self.producers.entries():
+        for producer in () if self._has_append_time else self.producers.entries():
             producer.last_timestamp_ms = now_ms
         if missing := self._missing_files:
             file, offset = next(iter(missing.items()))
@@ -180,20 +180,24 @@ class LogReplay:
             if verdict is not Verdict.APPEND:
                 self.overwriting.append(offsets)
 
-    def _open(self) -> list[ProducerEntry]:
-        return [each for each in self.producers.entries() if each.txn_first_offset is not None]
+    def _open_producers(self) -> list[ProducerEntry]:
+        return [
+            producer
+            for producer in self.producers.entries()
+            if producer.txn_first_offset is not None
+        ]
 
     def _outcome(self, producer: ProducerEntry) -> bool | None:
-        """Of a transaction that is open where the mirror ends, if its last segment or the manifest has it."""
-        if producer.producer_id in self._doubtful:
+        """Whether a transaction that is open at the mirror's end committed; None if neither the last segment nor the manifest says so."""
+        if producer.producer_id in self._maybe_aborted:
             return None
         if self._known_from <= self._evidence.decided_from:
-            for each in self._evidence.decisions:
-                if each.producer_id == producer.producer_id and each.decides(
+            for decision in self._evidence.decisions:
+                if decision.producer_id == producer.producer_id and decision.decides(
                     producer.epoch, producer.coordinator_epoch
                 ):
-                    producer.coordinator_epoch = each.coordinator_epoch
-                    return each.committed
+                    producer.coordinator_epoch = decision.coordinator_epoch
+                    return decision.committed
         return producer.txn_committed
 
     def _end(
@@ -208,7 +212,7 @@ class LogReplay:
         return entry
 
     def _skip_to(self, offset: int) -> Iterator[bytes]:
-        """Puts the markers of known outcomes into a gap. It may have aborted any other open transaction."""
+        """Records a gap up to the offset, and writes the known outcomes into it. The gap may hide the abort of any other open transaction."""
         start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
@@ -216,28 +220,28 @@ class LogReplay:
             self.producers = ProducerState()
         if gap := range(max(self.end_offset, start), offset):
             self.gaps.append(gap)
-        for each in self._open():
+        for producer in self._open_producers():
             if (
-                each.txn_committed is None
+                producer.txn_committed is None
                 or self.end_offset == offset
-                or each.producer_id in self._doubtful
+                or producer.producer_id in self._maybe_aborted
             ):
-                self._doubtful.add(each.producer_id)
+                self._maybe_aborted.add(producer.producer_id)
             else:
-                yield self._end(each, self._last_epoch, -1, commit=each.txn_committed)
+                yield self._end(producer, self._last_epoch, -1, commit=producer.txn_committed)
         self.end_offset = self._known_from = offset
 
-    def _settled(self, entry: bytes) -> bytes:
-        """A commit becomes an abort if it would also commit records whose own marker is lost."""
+    def _safe_marker(self, entry: bytes) -> bytes:
+        """Returns a marker, with a commit turned into an abort if it would also commit records whose own marker is lost."""
         marker = Marker.decode(entry)
         producer = self.producers.get(marker.producer_id)
         first = None if producer is None else producer.txn_first_offset
         aborts = self._evidence.displaced_aborts.get(marker.producer_id, [])
-        is_doubtful = marker.producer_id in self._doubtful or (
+        maybe_aborted = marker.producer_id in self._maybe_aborted or (
             first is not None and any(first < offset <= marker.offset for offset in aborts)
         )
-        self._doubtful.discard(marker.producer_id)
-        if not (marker.commit and is_doubtful):
+        self._maybe_aborted.discard(marker.producer_id)
+        if not (marker.commit and maybe_aborted):
             return entry
         self.damage.append(
             f"the transaction of producer {marker.producer_id} at offsets {first}-{marker.offset}"
@@ -266,7 +270,7 @@ class LogReplay:
         placeholder = bytearray(stored.placeholder)
         patch_header(placeholder, 0, self.end_offset, leader_epoch)
         is_set = self._evidence.log_append_time
-        if self._is_stamped if is_set is None else is_set:
+        if self._has_append_time if is_set is None else is_set:
             patch_max_timestamp_and_type(placeholder, 0, stored.time_ms)
         return bytes((Kind.BATCH,)) + placeholder
 
@@ -279,10 +283,10 @@ class LogReplay:
         self.producers.on_high_watermark(self.end_offset)
         self._leader_epoch = max(self._leader_epoch, batch.partition_leader_epoch)
         if marker is None:
-            self._is_stamped = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+            self._has_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
 
     def _check(self, entry: bytes, batch: RecordBatch) -> None:
-        # An earlier rebuild may have ordered it.
+        # An earlier rebuild may have assigned this batch's offsets.
         is_newer = batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
         if is_newer and self.rewind_offset is None:
             self.rewind_offset = batch.base_offset
@@ -293,6 +297,6 @@ class LogReplay:
             self.newest_ms = max(self.newest_ms, batch.max_timestamp_ms)
             if not (self.unreadable or (self.gaps and without(self.gaps, accepted))):
                 self.unbroken_ms = self.newest_ms
-        elif not any(batch.last_offset in each for each in accepted):
+        elif not any(batch.last_offset in gap for gap in accepted):
             self._missing_files.setdefault(file, batch.base_offset)
             self.unreadable.append(range(batch.base_offset, batch.next_offset))

@@ -41,11 +41,11 @@ ORDER BY CASE WHEN producer_id < 0 THEN arrival
 
 
 class Undecided(NamedTuple):
-    """A stored batch that has no place in the journal.
+    """A batch in a WAL file for which the journal has no decision.
 
     Attributes:
         time_ms: When its file was stored.
-        was_accepted: It had a place, which a later owner gave away.
+        was_accepted: The batch had offsets, which a later coordinator assigned again.
     """
 
     placeholder: bytes
@@ -54,14 +54,14 @@ class Undecided(NamedTuple):
 
 
 class Spool:
-    """Adding anything twice changes nothing. Methods raise `sqlite3.Error` if the temporary directory is full."""
+    """The entries and stored batches by log. Adding is idempotent. Methods raise `sqlite3.Error` if the temporary directory is full."""
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
         self._database.executescript(_SCHEMA)
 
     def close(self) -> None:
-        """Frees its disk space."""
+        """Frees the disk space."""
         self._database.close()
 
     def clear(self) -> None:
@@ -69,7 +69,7 @@ class Spool:
         self._database.executescript("DELETE FROM entry; DELETE FROM outcome; DELETE FROM batch")
 
     def add_entries(self, term: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
-        """Adds an owner's batches, markers and outcomes."""
+        """Adds the batches, markers and outcomes that a coordinator wrote in one term."""
         placed, outcomes = [], []
         for key, entry in entries:
             if entry[0] == Kind.OUTCOME:
@@ -93,7 +93,7 @@ class Spool:
         )
 
     def take_displaced(self, key: LogKey) -> Iterator[bytes]:
-        """Removes the entries whose offsets a later owner gave away, after a database failover. The rest do not overlap."""
+        """Removes and yields the entries whose offsets a later coordinator assigned again after a database failover. The rest do not overlap."""
         starts = self._database.execute(
             "SELECT term, min(first_offset) FROM entry WHERE key = ? GROUP BY term ORDER BY term",
             (key,),

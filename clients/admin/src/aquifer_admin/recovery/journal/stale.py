@@ -22,6 +22,7 @@ from aquifer_core.journal.placeholder import Coordinates, append_materialised, c
 
 from aquifer_admin.recovery.clients import StoredFiles
 from aquifer_admin.recovery.journal.spool import Spool
+from aquifer_admin.recovery.journal.wal_reader import writer_of
 
 _SILENCE_MS: Final = 1_000
 """A broker offers all its waiting batches several times within this time."""
@@ -29,13 +30,13 @@ _CACHED_FILES: Final = 64
 
 
 class Verdict(Enum):
-    """What becomes of an overtaken batch."""
+    """What becomes of an overtaken batch: one that the mirror lacks, although it has later batches of the same log."""
 
     APPEND = auto()
     OVERWRITE = auto()
-    """It is appended for the sake of other records, although it undoes later writes of some keys."""
+    """The batch is appended for the sake of other records, although it undoes later writes of some keys."""
     LEAVE_OUT = auto()
-    """It undoes later writes of some keys, and was not acknowledged unless its log has a gap."""
+    """The batch undoes later writes of some keys, and was not acknowledged unless its log has a gap."""
     SUPERSEDED = auto()
     """Later writes have all its keys, so compaction would remove it even if it was acknowledged."""
 
@@ -58,7 +59,7 @@ class StaleBatches:
         *,
         lacks_rounds: bool = False,
     ) -> None:
-        """`first_epochs` has the WAL epoch of each term's first round in the mirror. A round that it lacks may have placed any batch."""
+        """`first_epochs` has the WAL epoch of each term's first mirrored round. If the mirror `lacks_rounds`, any batch may have been committed."""
         self._lacks_rounds = lacks_rounds
         self._spool = spool
         self._files = files
@@ -76,13 +77,14 @@ class StaleBatches:
             where, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
             own = await self._keys(batch) if is_compacted else frozenset()
             overwritten: set[bytes | None] = set()
-            for each in later if own else ():
-                if (offset := each.batch.base_offset) not in keys:
-                    keys[offset] = await self._keys(each.batch) - {None}
+            for newer in later if own else ():
+                if (offset := newer.batch.base_offset) not in keys:
+                    keys[offset] = await self._keys(newer.batch) - {None}
                 overwritten |= own & keys[offset]
             is_superseded = bool(own) and overwritten == own
             is_spare = is_superseded or (
-                not self._lacks_rounds and any(_is_restart(x.file, where.file) for x in later)
+                not self._lacks_rounds
+                and any(_is_restart(other.file, where.file) for other in later)
             )
             if not overwritten:
                 verdicts[where] = Verdict.APPEND
@@ -97,9 +99,9 @@ class StaleBatches:
     def _overtaken(
         self, key: LogKey
     ) -> tuple[list[tuple[RecordBatch, list[_Placed]]], set[tuple[int, int]]]:
-        """The overtaken batches with those that passed them, and the ids and epochs of the others' producers."""
-        stored = (RecordBatch(each.placeholder) for each in self._spool.undecided(key))
-        oldest = min((coordinates_of(each).file.epoch for each in stored), default=None)
+        """Returns each overtaken batch with the batches that passed it, and the producer ids and epochs of the remaining batches."""
+        stored = (RecordBatch(batch.placeholder) for batch in self._spool.undecided(key))
+        oldest = min((coordinates_of(batch).file.epoch for batch in stored), default=None)
         if oldest is None or not (placed := list(self._placed(key, oldest))):
             return [], set()
 
@@ -107,20 +109,22 @@ class StaleBatches:
         def newer_than(file: WalFileId) -> list[_Placed]:
             time_ms = self._files[file].created_ms
             return [
-                each
-                for each in placed
-                if each.file in self._files
+                other
+                for other in placed
+                if other.file in self._files
                 and (
-                    each.file.sequence > file.sequence
-                    if each.file[1:3] == file[1:3]
-                    else self._files[each.file].created_ms > time_ms
+                    other.file.sequence > file.sequence
+                    if writer_of(other.file) == writer_of(file)
+                    else self._files[other.file].created_ms > time_ms
                 )
             ]
 
         overtaken, producers = [], set()
         for undecided in self._spool.undecided(key):
             file = coordinates_of(batch := RecordBatch(undecided.placeholder)).file
-            if later := [x for x in newer_than(file) if self._has_overtaken(x, file, batch)]:
+            if later := [
+                newer for newer in newer_than(file) if self._has_overtaken(newer, file, batch)
+            ]:
                 overtaken.append((batch, later))
             elif batch.producer_id >= 0:
                 producers.add((batch.producer_id, batch.producer_epoch))
@@ -140,7 +144,7 @@ class StaleBatches:
                     yield _Placed(term, file, batch)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
-        """Whether the batch's broker would have preceded a newer one if it had still tried."""
+        """Whether `batch` would have been committed before `placed` if its broker had still been trying."""
         term, other = placed.term, placed.file
         if other.epoch < file.epoch:
             return False
@@ -151,29 +155,29 @@ class StaleBatches:
             other.epoch > file.epoch
             or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS
         )
-        if other[1:3] == file[1:3]:
+        if writer_of(other) == writer_of(file):
             return is_later_owner or is_late or self._lacks_rounds
         if self._lacks_rounds and placed.batch.max_timestamp_ms > batch.max_timestamp_ms:
             return True
-        is_absent = is_later_owner and self._last_terms.get(file[1:3], 0) < term
+        is_absent = is_later_owner and self._last_terms.get(writer_of(file), 0) < term
         return is_late or is_absent or _is_restart(other, file)
 
     async def _keys(self, placeholder: RecordBatch) -> AbstractSet[bytes | None]:
-        """Empty if the batch cannot be read."""
+        """Returns the record keys of a batch; none if it cannot be read."""
         where, stored = coordinates_of(placeholder), bytearray()
         try:
             data = await self._wal.read(where.file, where.position, where.size_bytes)
             append_materialised(stored, placeholder, data)
-            return {each.key for each in open_batch(RecordBatch(bytes(stored)))}
+            return {record.key for record in open_batch(RecordBatch(bytes(stored)))}
         except (CorruptDataError, RemoteResourceNotFoundError):
             return frozenset()
 
     @cached_property
     def _last_terms(self) -> dict[tuple[int, int], int]:
-        """The last owner that each broker process is known to have reached."""
-        return {file[1:3]: term for term, file in self._spool.placed_files()}
+        """The last coordinator term in which each broker process is known to have committed."""
+        return {writer_of(file): term for term, file in self._spool.placed_files()}
 
 
 def _is_restart(later: WalFileId, file: WalFileId) -> bool:
-    """A process that has been replaced acknowledges nothing more."""
+    """Whether a later run of the same broker wrote `later`. The replaced process acknowledges nothing more."""
     return later.broker_id == file.broker_id and later.broker_epoch > file.broker_epoch

@@ -18,8 +18,8 @@ class TieredPart:
     """The segments that a log continues.
 
     Attributes:
-        start_offset: Of the log.
-        last: It may end below the start, and then serves only for its producers.
+        start_offset: The log start offset.
+        last: The last segment. It may end below the start, and then serves only for its producers.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
         awaited: The segments that it includes although their data has not arrived.
     """
@@ -51,23 +51,25 @@ class TieredPart:
 def find_tiered_part(
     segments: Iterable[Segment], start_offset: int, has_journal: Callable[[range], bool]
 ) -> TieredPart:
-    """Segments are uploaded concurrently, so one can be there without its predecessor. The log then continues before it.
+    """Finds the segments that the log continues.
+
+    Segments are uploaded concurrently, so one can be stored without its predecessor. If possible, the journal then takes over before
+    it.
 
     Args:
-        segments: The partition's.
         start_offset: Earlier records are known to be deleted.
         has_journal: Whether the journal can serve all these offsets.
     """
     part = TieredPart(start_offset)
-    ordered = sorted(_without_abandoned(list(segments)), key=lambda each: each.start_offset)
-    end_offset = max((each.end_offset + 1 for each in ordered), default=0)
-    for each in ordered:
-        if each.start_offset > (reached := part.released_offset):
+    ordered = sorted(_without_abandoned(list(segments)), key=lambda segment: segment.start_offset)
+    end_offset = max((segment.end_offset + 1 for segment in ordered), default=0)
+    for segment in ordered:
+        if segment.start_offset > (reached := part.released_offset):
             if has_journal(range(reached, end_offset)):
                 break
-            part.gaps.append(range(reached, each.start_offset))
-        if each.end_offset >= part.end_offset:
-            part.last = each
+            part.gaps.append(range(reached, segment.start_offset))
+        if segment.end_offset >= part.end_offset:
+            part.last = segment
     return part
 
 
@@ -84,31 +86,35 @@ def with_awaited(
     """
     part = find_tiered_part(segments, start_offset, has_journal)
     awaited, reached = [], part.released_offset
-    for each in sorted(lacking, key=lambda each: each.offsets.start):
-        offsets = each.offsets
+    for planned in sorted(lacking, key=lambda planned: planned.offsets.start):
+        offsets = planned.offsets
         is_next = offsets.start <= reached and not has_any(offsets)
-        fits = each.action is Action.AWAIT and (offsets.stop <= reached or is_next)
-        if offsets.stop > start_offset and (fits or each.is_finished):
-            awaited.append(each)
+        fits = planned.action is Action.AWAIT and (offsets.stop <= reached or is_next)
+        if offsets.stop > start_offset and (fits or planned.is_finished):
+            awaited.append(planned)
             reached = max(reached, offsets.stop)
     if not awaited:
         return part
     part = find_tiered_part(
-        [*segments, *(each.metadata for each in awaited)], start_offset, lambda _: False
+        [*segments, *(planned.metadata for planned in awaited)], start_offset, lambda _: False
     )
-    part.awaited = [each.metadata for each in awaited]
-    held = (range(each.start_offset, each.end_offset + 1) for each in segments)
+    part.awaited = [planned.metadata for planned in awaited]
+    held = (range(segment.start_offset, segment.end_offset + 1) for segment in segments)
     part.gaps = without([range(start_offset, part.released_offset)], held)
     return part
 
 
 def _without_abandoned(segments: Sequence[Segment]) -> list[Segment]:
-    """Before a conversion, a leader may have copied records that a later one gave up. Those must not displace the journal's."""
-    epoch, end_offset = max(map(_reach, segments), default=(0, 0))
-    return [each for each in segments if _reach(each)[0] == epoch or each.end_offset < end_offset]
+    """Drops segments that a leader copied before a conversion and a later leader gave up. They must not displace the journal's records."""
+    epoch, end_offset = max(map(_last_epoch_and_offset, segments), default=(0, 0))
+    return [
+        segment
+        for segment in segments
+        if _last_epoch_and_offset(segment)[0] == epoch or segment.end_offset < end_offset
+    ]
 
 
-def _reach(segment: Segment) -> tuple[int, int]:
+def _last_epoch_and_offset(segment: Segment) -> tuple[int, int]:
     return max(segment.segment_leader_epochs, default=-1), segment.end_offset
 
 
@@ -122,5 +128,5 @@ async def read_producers(storage: Storage, segment: Segment) -> ProducerState:
     pieces = await storage.fetch_index(
         metadata=segment, index_type=segment_pb2.INDEX_TYPE_PRODUCER_SNAPSHOT
     )
-    snapshot = b"".join(each.data for each in pieces)
+    snapshot = b"".join(piece.data for piece in pieces)
     return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from aquifer.storage.v1 import journal_mirror_service_pb2 as pb
-from aquifer_core.cluster_metadata.wal import WalFile
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 
 from aquifer_admin.services.storage import Storage
@@ -12,15 +12,22 @@ from aquifer_admin.services.storage import Storage
 _MIN_TIMEOUT_S: Final = 120.0
 
 
+def writer_of(file: WalFileId) -> tuple[int, int]:
+    """Identifies the broker process that wrote a file."""
+    return file.broker_id, file.broker_epoch
+
+
 def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
-    """By the store's clock, but a broker's files in the order in which it filled them. Its uploads overlap."""
+    """Sorts files by the store's clock. One broker's uploads overlap, so its files keep the order in which it filled them."""
     placed = []
     writer, time_ms = None, 0
-    for each in sorted(files, key=lambda each: (each.id[1:3], each.id.epoch, each.id.sequence)):
-        time_ms = max(time_ms if each.id[1:3] == writer else 0, each.created_ms)
-        writer = each.id[1:3]
-        placed.append((time_ms, each))
-    return [each for _, each in sorted(placed, key=lambda pair: pair[0])]
+    for file in sorted(
+        files, key=lambda file: (writer_of(file.id), file.id.epoch, file.id.sequence)
+    ):
+        time_ms = max(time_ms if writer_of(file.id) == writer else 0, file.created_ms)
+        writer = writer_of(file.id)
+        placed.append((time_ms, file))
+    return [file for _, file in sorted(placed, key=lambda pair: pair[0])]
 
 
 async def read_sections(
@@ -33,4 +40,4 @@ async def read_sections(
     except (CorruptDataError, RemoteResourceNotFoundError) as error:
         damage.append(error.message)
         return ()
-    return [each for page in pages for each in page.sections]
+    return [section for page in pages for section in page.sections]

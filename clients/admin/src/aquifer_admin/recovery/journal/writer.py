@@ -23,7 +23,7 @@ _MIN_TIMEOUT_S: Final = 300.0
 
 
 class GenerationWriter:
-    """The generation repeats every entry that is not tiered, so it needs no earlier one.
+    """Writes a generation in parts. It repeats every entry that is not tiered, so it needs no earlier generation.
 
     Nothing uses what is written before `finish`, and a later writer replaces it.
     """
@@ -47,12 +47,14 @@ class GenerationWriter:
 
     async def add_entries(self, key: LogKey, start_offset: int, entries: Iterator[bytes]) -> None:
         """Adds a log's batches and markers, which continue it at an offset."""
-        while some := list(islice(entries, _CHUNK_ENTRIES)):
-            end_offset, wal_epoch = batch_of(some[-1]).next_offset, self._floor + 1
-            files = (coordinates_of(batch_of(each)).file for each in some if each[0] == Kind.BATCH)
-            oldest = min((each.epoch for each in files), default=wal_epoch)
-            chunk = Chunk(key, start_offset, end_offset, oldest, wal_epoch, b"".join(some))
-            await self._add(key, some, size_bytes=len(chunk.entries))
+        while page := list(islice(entries, _CHUNK_ENTRIES)):
+            end_offset, wal_epoch = batch_of(page[-1]).next_offset, self._floor + 1
+            files = (
+                coordinates_of(batch_of(entry)).file for entry in page if entry[0] == Kind.BATCH
+            )
+            oldest = min((file.epoch for file in files), default=wal_epoch)
+            chunk = Chunk(key, start_offset, end_offset, oldest, wal_epoch, b"".join(page))
+            await self._add(key, page, size_bytes=len(chunk.entries))
             self._part.chunks.append(chunk_to_pb(chunk))
             start_offset = end_offset
 
@@ -67,9 +69,7 @@ class GenerationWriter:
                 topic=topic,
                 rewind_offset=rewind_offset,
                 producers_position=position,
-                gaps=[
-                    gap_to_pb(Gap(split_key(log.key)[1], each.start, each.stop)) for each in gaps
-                ],
+                gaps=[gap_to_pb(Gap(split_key(log.key)[1], gap.start, gap.stop)) for gap in gaps],
             )
             await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
             self._part.logs.append(message)
@@ -82,8 +82,8 @@ class GenerationWriter:
     async def _add(self, key: LogKey, entries: Iterable[bytes], *, size_bytes: int) -> None:
         if self._body and self._size_bytes + size_bytes > _PART_BYTES:
             await self._write(REBUILD_TERM, is_last=False)
-        for each in entries:
-            self._body += (key, each)
+        for entry in entries:
+            self._body += (key, entry)
         self._size_bytes += size_bytes
 
     async def _write(self, term: int, *, is_last: bool) -> None:
