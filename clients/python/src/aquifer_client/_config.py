@@ -5,11 +5,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core._properties import Properties, refused
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-# The broker adds these to the plugin's prefixed properties.
-_PASSED_ALONG: Final = frozenset({"broker.id", "cluster.id", "log.dir"})
 _ENDPOINTS: Final = "endpoints"
 _DEADLINE: Final = "deadline.ms"
 _STREAM_DEADLINE: Final = "stream.deadline.ms"
@@ -66,26 +64,27 @@ class RemoteRoleConfig:
             InvalidConfigurationError: a key is unknown, `endpoints` is missing, or a value is
                 invalid.
         """
-        for key in configs:
-            if key not in _KNOWN and key not in _PASSED_ALONG:
-                raise _refused(key, f"unknown property {key}; remove it")
+        properties = Properties(configs)
+        properties.refuse_unknown(_KNOWN)
         endpoints = tuple(
             part.strip() for part in configs.get(_ENDPOINTS, "").split(",") if part.strip()
         )
         if not endpoints:
-            raise _refused(
+            raise refused(
                 _ENDPOINTS, "endpoints is missing; set it to one or more host:port addresses"
             )
         for endpoint in endpoints:
             _check_address(endpoint)
         return cls(
             endpoints=endpoints,
-            deadline_s=_positive(configs, _DEADLINE, _DEFAULT_DEADLINE_MS) / 1000,
-            stream_deadline_s=_positive(configs, _STREAM_DEADLINE, _DEFAULT_STREAM_DEADLINE_MS)
+            deadline_s=properties.positive(_DEADLINE, _DEFAULT_DEADLINE_MS, _MAX_INT32) / 1000,
+            stream_deadline_s=properties.positive(
+                _STREAM_DEADLINE, _DEFAULT_STREAM_DEADLINE_MS, _MAX_INT32
+            )
             / 1000,
-            max_attempts=_positive(configs, _MAX_ATTEMPTS, 5),
+            max_attempts=properties.positive(_MAX_ATTEMPTS, 5, _MAX_INT32),
             tls=_tls(configs),
-            token_file=_path(configs, _TOKEN),
+            token_file=properties.path(_TOKEN),
         )
 
     def client_settings(self) -> GrpcClientSettings:
@@ -98,21 +97,10 @@ class RemoteRoleConfig:
         )
 
 
-def _positive(configs: Mapping[str, str], key: str, default: int) -> int:
-    text = configs.get(key)
-    if text is None:
-        return default
-    if not text.strip().isdecimal() or not 0 < int(text) <= _MAX_INT32:
-        raise _refused(key, f"{key}={text}: expected an integer from 1 to {_MAX_INT32}")
-    return int(text)
-
-
 def _check_address(text: str) -> None:
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) <= _MAX_PORT:
-        raise _refused(
-            _ENDPOINTS, f"endpoints={text}: expected a comma-separated list of host:port"
-        )
+        raise refused(_ENDPOINTS, f"endpoints={text}: expected a comma-separated list of host:port")
 
 
 def _tls(configs: Mapping[str, str]) -> TlsClientSettings | None:
@@ -120,18 +108,11 @@ def _tls(configs: Mapping[str, str]) -> TlsClientSettings | None:
         return None
     for given, lacking in ((_TLS_CERTIFICATE, _TLS_KEY), (_TLS_KEY, _TLS_CERTIFICATE)):
         if given in configs and lacking not in configs:
-            raise _refused(lacking, f"{given} and {lacking} must be set together")
+            raise refused(lacking, f"{given} and {lacking} must be set together")
+    properties = Properties(configs)
     return TlsClientSettings(
-        ca_file=_path(configs, _TLS_CA),
-        certificate_file=_path(configs, _TLS_CERTIFICATE),
-        key_file=_path(configs, _TLS_KEY),
+        ca_file=properties.path(_TLS_CA),
+        certificate_file=properties.path(_TLS_CERTIFICATE),
+        key_file=properties.path(_TLS_KEY),
         server_name=configs.get(_TLS_NAME),
     )
-
-
-def _path(configs: Mapping[str, str], key: str) -> Path | None:
-    return Path(configs[key]) if key in configs else None
-
-
-def _refused(key: str, message: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(message, metadata={"key": key})

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, chdir, closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
 from aquifer_standalone.instructions import restart_advice
@@ -26,7 +27,7 @@ async def serving_requests(
 ) -> AsyncIterator[None]:
     """Handles one request at a time; leaving cancels the one in progress. The caller holds the folder's lock."""
     turn = asyncio.Lock()
-    connections: set[asyncio.Task[Any]] = set()
+    connections = TaskOwner()
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
@@ -40,17 +41,14 @@ async def serving_requests(
             await writer.drain()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connections.add(task := asyncio.create_task(respond(reader, writer)))
-        task.add_done_callback(connections.discard)
+        connections.start(respond(reader, writer))
 
     server = await asyncio.start_unix_server(accept, sock=_bound(data_dir))
     try:
         yield
     finally:
         server.close()
-        for each in connections:
-            each.cancel()
-        await asyncio.gather(*connections, return_exceptions=True)
+        await connections.cancel()
         (data_dir / _SOCKET).unlink(missing_ok=True)
 
 

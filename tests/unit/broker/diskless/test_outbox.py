@@ -1,7 +1,7 @@
 """Requests between brokers stay below what a broker accepts."""
 
 from aquifer_broker.diskless.outbox import Outbox
-from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 from fixtures.polling import eventually
 
@@ -12,7 +12,7 @@ async def test_a_long_queue_is_sent_in_several_requests_in_order() -> None:
     async def send(_broker_id: int, payload: bytes) -> None:
         sent.append(payload)
 
-    outbox = Outbox(send, BackgroundTasks())
+    outbox = Outbox(send, TaskOwner())
     messages = [bytes([number]) * (1 << 20) for number in range(9)]
     for message in messages:
         outbox.post(2, message)
@@ -27,7 +27,7 @@ async def test_messages_posted_together_report_one_failure() -> None:
     async def send(_broker_id: int, _payload: bytes) -> None:
         raise UnavailableError("no route")
 
-    outbox = Outbox(send, BackgroundTasks())
+    outbox = Outbox(send, TaskOwner())
     outbox.post_all(2, [bytes(1 << 20)] * 9, causes.append)
     await eventually(lambda: causes)
     assert causes == ["no route"]

@@ -9,7 +9,7 @@ import pytest
 from aquifer_broker.diskless.reads import cache as cache_module
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_broker.diskless.tasks import BackgroundTasks
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptDataError
 from aquifer_core.formats.batches.record_batch import RecordBatch
@@ -57,7 +57,7 @@ def cache(tmp_path, monkeypatch):
 
 @pytest.fixture
 async def downloads(store, cache):
-    tasks = BackgroundTasks()
+    tasks = TaskOwner()
     yield WalDownloads(store, cache, tasks)
     await tasks.close()
 

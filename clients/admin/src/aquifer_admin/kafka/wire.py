@@ -12,7 +12,6 @@ import logging
 import os
 import ssl
 import typing
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -21,6 +20,7 @@ from typing import Any, Final
 from aiokafka import errors  # type: ignore[import-untyped]
 from aiokafka.conn import AIOKafkaConnection, OAuthAuthenticator  # type: ignore[import-untyped]
 from aiokafka.protocol import api  # type: ignore[import-untyped]
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import (
     ErrorReason,
     InvalidConfigurationError,
@@ -76,7 +76,7 @@ class Connections:
         self._timeout_s = timeout_s
         self._tokens = security.aiokafka.get("sasl_oauth_token_provider")
         self._open: dict[Address, Any] = {}
-        self._opening: defaultdict[Address, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._opening: KeyedLocks[Address] = KeyedLocks()
 
     async def ask(self, address: Address, request: str, **fields: Any) -> Any:
         """Sends a request. It has kio's name and fields, with mappings for nested entities.
@@ -121,7 +121,7 @@ class Connections:
 
     async def _connection(self, address: Address, token: str | None) -> Any:
         """aiokafka cannot re-authenticate, so a new token takes a new connection."""
-        async with self._opening[address]:
+        async with self._opening.hold(address):
             if address in self._open and not (
                 self._is_open(address) and self._open[address].token == token
             ):

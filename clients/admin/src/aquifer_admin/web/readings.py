@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Generic, TypeVar
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, InternalError
 from aquifer_rpc.request_context import untraced
 
@@ -59,13 +60,11 @@ class Readings:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskOwner()
 
     async def aclose(self) -> None:
         """Cancels the queries that run."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def read(
         self, key: Hashable, query: Callable[[], Awaitable[T]], wait_s: float = WAIT_S
@@ -76,9 +75,7 @@ class Readings:
         rest_s = min(max(FRESH_S, _REST_FACTOR * entry.took_s), _LONGEST_REST_S)
         if entry.running is None and (entry.last is None or now() - entry.ended_s >= rest_s):
             entry.started_s = now()
-            entry.running = asyncio.create_task(self._run(entry, query))
-            self._tasks.add(entry.running)
-            entry.running.add_done_callback(self._tasks.discard)
+            entry.running = self._tasks.start(self._run(entry, query))
         if entry.running is not None and entry.took_s <= SLOW_S:
             await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
         if entry.last is None:

@@ -11,6 +11,7 @@ from typing import Final, Self
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
@@ -29,7 +30,6 @@ from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.reads.materialiser import Materialiser, MaterialiserResources
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.sweeps import Sweeps
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.upkeep import SegmentUpkeep
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
@@ -98,7 +98,7 @@ class DisklessComponents:
         self._register = register
         self._refreshes = asyncio.Semaphore(_MAX_REFRESHES)
         self._running = AsyncExitStack()
-        tasks = BackgroundTasks()
+        tasks = TaskOwner(lambda error: logger.error("diskless_task_failed", exc_info=error))
         self.cache = WalCache(self._cache_directories()[0], settings.cache_bytes)
         self._shared = MaterialiserResources(
             downloads=WalDownloads(store, self.cache, tasks),

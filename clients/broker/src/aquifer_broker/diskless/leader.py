@@ -10,6 +10,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
     AquiferError,
@@ -28,7 +29,6 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.messages import Commit, CommitResult, decode_commits, encode_result
 from aquifer_broker.diskless.outbox import Outbox
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.telemetry import TRACER
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -62,7 +62,7 @@ class CommitHandler:
         append: Append,
         results: Outbox,
         *,
-        tasks: BackgroundTasks,
+        tasks: TaskOwner,
         downloads: WalDownloads,
     ) -> None:
         self._downloads = downloads

@@ -5,9 +5,8 @@ from itertools import repeat
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
-
-from aquifer_broker.diskless.tasks import BackgroundTasks
 
 logger = structlog.get_logger(__name__)
 
@@ -22,7 +21,7 @@ _Posted = tuple[bytes, Callable[[str], None] | None]
 class Outbox:
     """Requests to different brokers run in parallel."""
 
-    def __init__(self, send: Send, tasks: BackgroundTasks) -> None:
+    def __init__(self, send: Send, tasks: TaskOwner) -> None:
         self._send = send
         self._tasks = tasks
         self._queues: dict[int, list[_Posted]] = {}

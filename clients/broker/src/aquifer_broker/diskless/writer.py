@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
@@ -27,7 +28,6 @@ from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.committer import Committer, Leaders, StoredBatch
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
 from aquifer_broker.diskless.settings import DisklessSettings
-from aquifer_broker.diskless.tasks import BackgroundTasks
 
 logger = structlog.get_logger(__name__)
 
@@ -148,7 +148,7 @@ class WalWriter:
         view: ClusterView,
         store: WalStore,
         committer: Committer,
-        tasks: BackgroundTasks,
+        tasks: TaskOwner,
         on_stored: Callable[[WalFileId, Sequence[WalSection]], object],
     ) -> None:
         """`on_stored` must not block."""

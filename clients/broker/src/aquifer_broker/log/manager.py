@@ -5,9 +5,9 @@ from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final, Self
-from weakref import WeakValueDictionary
 
 import structlog
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -81,7 +81,8 @@ class LogManager:
         self._tails: dict[_Key, Tail] = {}
         self._by_topic: dict[str, set[Log]] = {}
         self._growth_listeners: list[Callable[[int], None]] = []
-        self._locks: WeakValueDictionary[_Key, asyncio.Lock] = WeakValueDictionary()
+        # Held while a log is opened, is deleted or starts to move.
+        self._locks: KeyedLocks[_Key] = KeyedLocks()
         self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
         self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
@@ -195,7 +196,7 @@ class LogManager:
             LogStorageError: its log dir is offline, or all are; or it may be in a dir that is missing, or is in several.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        async with self._lock(key):
+        async with self._locks.hold(key):
             log = self._logs.get(key)
             if key in self._tails or (log and log.topic_id_partition != topic_id_partition):
                 await self._discard(key)
@@ -225,7 +226,7 @@ class LogManager:
     async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
         """An empty tail, in place of any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        async with self._lock(key):
+        async with self._locks.hold(key):
             if key in self._logs and not self.has(topic_id_partition):
                 await self._discard(key)
             elif key in self._logs or key in self._tails:
@@ -237,12 +238,12 @@ class LogManager:
 
     async def delete_log(self, topic: str, partition: int) -> None:
         """Renames the directory to `-delete`, which is removed later; idempotent."""
-        async with self._lock((topic, partition)):
+        async with self._locks.hold((topic, partition)):
             await self._remove((topic, partition), DELETE_SUFFIX)
 
     async def discard_log(self, topic: str, partition: int) -> None:
         """Moves the log of a deleted topic to the trash; idempotent."""
-        async with self._lock((topic, partition)):
+        async with self._locks.hold((topic, partition)):
             await self._discard((topic, partition))
 
     async def delete_strays(
@@ -261,7 +262,7 @@ class LogManager:
         for key, topic_id in self._dirs.stored().items():
             if key in ids and topic_id in (None, ids[key]):
                 continue
-            async with self._lock(key):
+            async with self._locks.hold(key):
                 logger.warning("stray_log_put_aside", topic=key[0], partition=key[1])
                 if self._trash and topic_id and topic_ids is not None and topic_id not in topic_ids:
                     await self._discard(key, is_proven=False)
@@ -283,7 +284,7 @@ class LogManager:
             InvalidRequestError: it is a tail.
             LogStorageError: the log's dir or the new one is offline.
         """
-        async with self._lock((topic, partition)):
+        async with self._locks.hold((topic, partition)):
             log = self.get(topic, partition)
             target = self._dirs.find(log_dir)
             if (topic, partition) in self._tails:
@@ -350,10 +351,6 @@ class LogManager:
     async def write_checkpoints(self) -> None:
         """Writes the checkpoint files of every log dir now."""
         await self._maintenance.write_checkpoints()
-
-    def _lock(self, key: _Key) -> asyncio.Lock:
-        """Held while a log is opened, deleted or starts to move."""
-        return self._locks.setdefault(key, asyncio.Lock())
 
     def _grown(self, size_bytes: int) -> None:
         for listener in self._growth_listeners:

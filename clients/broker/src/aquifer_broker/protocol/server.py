@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, Self
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.connections import REQUEST_STALL
 from aquifer_core.runtime.limits import WeightedSemaphore
 
@@ -71,7 +72,7 @@ class KafkaServer:
         self._max_stall_s = max_stall_s
         self._drain_timeout_s = drain_timeout_s
         self._connections: set[KafkaChannel] = set()
-        self._workers: set[asyncio.Task[None]] = set()
+        self._workers = TaskOwner()
         self._acceptor = Acceptor(
             listener,
             self.admission,
@@ -114,10 +115,8 @@ class KafkaServer:
         await self._acceptor.stop()
         for connection in tuple(self._connections):
             connection.drain()
-        await self._join_workers(self._drain_timeout_s)
-        for task in self._workers:
-            task.cancel()
-        await self._join_workers(None)
+        await self._workers.drain(self._drain_timeout_s)
+        await self._workers.cancel()
         for connection in tuple(self._connections):
             connection.abort()
         # Transports close their sockets in a later iteration.
@@ -156,14 +155,8 @@ class KafkaServer:
         if self.draining:
             connection.abort()
             return
-        worker = asyncio.get_running_loop().create_task(connection.serve())
-        self._workers.add(worker)
-        worker.add_done_callback(self._workers.discard)
+        self._workers.start(connection.serve())
 
     def forget(self, connection: KafkaChannel) -> None:
         """Removes a closed connection; its worker first finishes the requests already received."""
         self._connections.discard(connection)
-
-    async def _join_workers(self, timeout_s: float | None) -> None:
-        if self._workers:
-            await asyncio.wait(tuple(self._workers), timeout=timeout_s)

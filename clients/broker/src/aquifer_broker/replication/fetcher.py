@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, Self
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.backoff import Backoff
@@ -84,7 +85,7 @@ class ReplicaFetcher:
         self._session: dict[SessionKey, _Followed] = {}
         self._session_id = self._session_epoch = 0
         self._is_polling = self._has_additions = False
-        self._repairs: set[asyncio.Task[None]] = set()
+        self._repairs = TaskOwner()
         self._bootstraps = asyncio.Semaphore(_CONCURRENT_BOOTSTRAPS)
         self._settings = context.settings
         self._backoff_max_s = context.settings.backoff_ms / 1000
@@ -109,9 +110,7 @@ class ReplicaFetcher:
 
     async def __aexit__(self, *exc: object) -> None:
         await self._running.aclose()
-        for repair in self._repairs:
-            repair.cancel()
-        await asyncio.gather(*self._repairs, return_exceptions=True)
+        await self._repairs.cancel()
 
     @property
     def failed_partitions(self) -> int:
@@ -294,9 +293,7 @@ class ReplicaFetcher:
                 followed.failures += 1
 
         self._pause(followed)
-        task = asyncio.create_task(run(), name=f"repair {followed.follower.log.topic_id_partition}")
-        self._repairs.add(task)
-        task.add_done_callback(self._repairs.discard)
+        self._repairs.start(run()).set_name(f"repair {followed.follower.log.topic_id_partition}")
 
     def _fail(self, followed: _Followed, error: Exception, *, quiet: bool = False) -> None:
         if not followed.follower.is_current:

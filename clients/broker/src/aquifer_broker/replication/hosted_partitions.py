@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
@@ -418,10 +419,7 @@ class HostedPartitions:
             for topic_id_partition, config in pending:
                 await self._apply_partition(topic_id_partition, config)
 
-        workers = (work() for _ in range(_CONCURRENT_LOGS))
-        for outcome in await asyncio.gather(*workers, return_exceptions=True):
-            if outcome is not None:
-                raise outcome
+        await gather_all(work() for _ in range(_CONCURRENT_LOGS))
 
     def _configured_partitions(
         self, names: Iterable[str]

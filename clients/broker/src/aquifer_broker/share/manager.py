@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.coordination import SHARE_PARTITIONS, SHARE_SESSION_PARTITIONS
 from aquifer_core.cluster_metadata.groups import GroupStateStore
 from aquifer_core.config.definitions import INT_MAX
@@ -81,7 +82,8 @@ class ShareManager:
         self._sessions: dict[tuple[str, str], ShareSession] = {}
         self._partitions: dict[tuple[str, PartitionKey], SharePartition] = {}
         self._loads = asyncio.Semaphore(_CONCURRENT_LOADS)
-        self._load_tasks: set[asyncio.Task[None]] = set()
+        # A request reports the failure of a load, unless its session ends first.
+        self._load_tasks = TaskOwner(on_failure=lambda _: None)
 
     def now_ms(self) -> int:
         """The monotonic time by which locks expire."""
@@ -159,17 +161,10 @@ class ShareManager:
         for key in keys:
             share = session.attached.get(key)
             if key not in loading and (share is None or not share.is_ready):
-                loading[key] = asyncio.create_task(self._load(session, key, initial_offset))
-                self._load_tasks.add(loading[key])
-                loading[key].add_done_callback(self._load_done)
+                loading[key] = self._load_tasks.start(self._load(session, key, initial_offset))
         if tasks := [loading[key] for key in keys if key in loading]:
             await asyncio.wait(tasks, timeout=timeout_s)
         return {key: loading.pop(key) for key in keys if key in loading and loading[key].done()}
-
-    def _load_done(self, task: asyncio.Task[None]) -> None:
-        self._load_tasks.discard(task)
-        if not task.cancelled():
-            task.exception()  # The session may end before a request reports it.
 
     async def _load(
         self, session: ShareSession, key: PartitionKey, initial_offset: InitialOffset

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
 from aquifer_core.config.conversion import Conversion, Phase, Wait, conversion_of
 from aquifer_core.errors import AquiferError
@@ -22,7 +23,6 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient, Progress
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.base import Log
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.replica import Replica
@@ -95,7 +95,9 @@ class Conversions:
             topic.topic_id for topic in view.topics.values() if conversion_of(topic.configs)
         }
         self._tasks: dict[TopicIdPartition, _Task] = {}
-        self._background = BackgroundTasks()
+        self._background = TaskOwner(
+            lambda error: logger.error("diskless_task_failed", exc_info=error)
+        )
         self.loop = SupervisedLoop("conversions", self._run, interval_s=_IDLE_S, backoff_max_s=1.0)
         view.on_change(self._view_changed)
 

@@ -5,9 +5,10 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import replace
 from typing import Final
-from weakref import WeakValueDictionary
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.bounds.coordination import TRANSACTIONAL_ID
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
@@ -73,7 +74,7 @@ class TransactionCoordinator:
         self._clock = clock
         self._timeouts = Timeouts(clock)
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
-        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._locks: KeyedLocks[str] = KeyedLocks()
         self._completions: dict[str, asyncio.Task[None]] = {}
         self._unstored: dict[str, Transaction] = {}
         self.completions = SupervisedLoop(
@@ -197,7 +198,7 @@ class TransactionCoordinator:
             key = stored.transactional_id
             if stored.phase not in PREPARED and not self._timeouts.is_overdue(stored):
                 continue
-            async with self._lock(key):
+            async with self._locks.hold(key):
                 if self._placement.refusal(key):
                     continue
                 current = self._cache.get(key)
@@ -219,7 +220,7 @@ class TransactionCoordinator:
         if completion := self._completions.get(key):
             await asyncio.wait([completion], timeout=_COMPLETION_WAIT_S)
         with coordinator_errors():
-            async with self._lock(key):
+            async with self._locks.hold(key):
                 current = self._cache.get(key) or await self._acquire(key)
                 try:
                     state = transition(current, await self._spare_id(current))
@@ -287,7 +288,7 @@ class TransactionCoordinator:
         for attempt in itertools.count(1):
             failed, written = await self._markers.send(state, remaining)
             ended |= written
-            async with self._lock(key):
+            async with self._locks.hold(key):
                 if self._cache.get(key) is not state:
                     return
                 if not failed:
@@ -315,7 +316,7 @@ class TransactionCoordinator:
         """Those that the producer's next transaction does not store first. `sweep` makes up for a failure."""
 
         async def store(key: str, state: Transaction) -> None:
-            async with self._lock(key):
+            async with self._locks.hold(key):
                 if self._cache.get(key) is state:
                     try:
                         await self._store(state)
@@ -324,11 +325,7 @@ class TransactionCoordinator:
 
         due, self._unstored = self._unstored, {}
         await asyncio.sleep(_STORE_COMPLETION_S if due else 0)
-        for outcome in await asyncio.gather(
-            *itertools.starmap(store, due.items()), return_exceptions=True
-        ):
-            if outcome is not None:
-                raise outcome
+        await gather_all(itertools.starmap(store, due.items()))
 
     async def _acquire_again(self, key: str) -> None:
         """The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
@@ -352,9 +349,6 @@ class TransactionCoordinator:
     def _latest(self, stored: Transaction) -> Transaction:
         cached = self._cache.get(stored.transactional_id)
         return cached if cached and cached.version >= stored.version else stored
-
-    def _lock(self, key: str) -> asyncio.Lock:
-        return self._locks.setdefault(key, asyncio.Lock())
 
     def _require_coordinator(self, key: str) -> None:
         if not 0 < len(key.encode()) <= MAX_ID_BYTES:

@@ -8,8 +8,7 @@ import asyncio
 import os
 import sqlite3
 import time
-from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import astuple, dataclass
 from functools import partial
@@ -19,6 +18,8 @@ import structlog
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import ActivateMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, CorruptRecordError, UnavailableError
@@ -42,6 +43,8 @@ from aquifer_client.topic_metadata.kafka_log import KafkaLog
 from aquifer_client.topic_metadata.partition_view import PAGE_SIZE, PartitionView
 from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_client.topic_metadata.replay import apply_command
+
+__all__ = ["CommandLog", "T", "gather_all"]
 
 logger = structlog.get_logger(__name__)
 
@@ -88,7 +91,7 @@ class CommandLog:
         self._kafka = KafkaLog(channel, config)
         self._cache = CacheFile(config.cache_file)
         self._behind: set[int] = set()
-        self._reading: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._reading: KeyedLocks[int] = KeyedLocks()
         self._replaying = asyncio.Lock()  # lets lookups run between batches
         self._outcomes: dict[bytes | None, list[AquiferError | None]] = {}
         self._leaders = SupervisedLoop(
@@ -246,7 +249,7 @@ class CommandLog:
         return end
 
     async def _catch_up(self, topic: TopicInfo, source: int, end: int) -> None:
-        async with self._reading[source]:
+        async with self._reading.hold(source):
             reached = (await self._position(topic, source)).next_offset
             offset = max(
                 0, reached - 1
@@ -278,16 +281,6 @@ class CommandLog:
         row = (source, str(topic.topic_id), *astuple(position))
         database.execute("REPLACE INTO position VALUES (?, ?, ?, ?, ?, ?)", row)
         return position.next_offset
-
-
-async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
-    """Run all calls to their end, then raise the first failure."""
-    results = []
-    for each in await asyncio.gather(*calls, return_exceptions=True):
-        if isinstance(each, BaseException):
-            raise each
-        results.append(each)
-    return results
 
 
 def _apply(

@@ -5,7 +5,6 @@ Leaders come from the metadata service, because a broker that is cut off from it
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -18,6 +17,7 @@ from aiokafka.protocol.offset import OffsetRequest  # type: ignore[import-untype
 from aiokafka.protocol.produce import ProduceRequest  # type: ignore[import-untyped]
 from aquifer.metadata.v1.metadata_topic_service_pb2 import DescribeMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -55,7 +55,7 @@ class KafkaLog:
         self._brokers: dict[int, BrokerInfo] = {}
         self._refreshing = asyncio.Lock()
         self._connections: dict[_Route, Any] = {}
-        self._connecting: defaultdict[_Route, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._connecting: KeyedLocks[_Route] = KeyedLocks()
         self._end_offsets: dict[_Address, RequestBatcher[int, tuple[int, int]]] = {}
 
     async def refresh(self, *, if_unknown: bool = False) -> None:
@@ -157,7 +157,7 @@ class KafkaLog:
                 ) from error
 
     async def _connect(self, route: _Route) -> Any:
-        async with self._connecting[route]:
+        async with self._connecting.hold(route):
             if route in self._connections and not self._connections[route].connected():
                 self._connections.pop(route).close()
             if route not in self._connections:

@@ -7,6 +7,8 @@ from collections import Counter
 from contextlib import closing, suppress
 from typing import Final, Self
 
+from aquifer_core._concurrency.task_owner import TaskOwner
+
 from aquifer_standalone.ports import LOOPBACK
 
 _CHUNK_BYTES: Final = 1024 * 1024
@@ -19,7 +21,7 @@ class MeteredLink:
     def __init__(self, target_port: int) -> None:
         self._target_port = target_port
         self._listener = socket.create_server((LOOPBACK, 0))
-        self._connections: set[asyncio.Task[None]] = set()
+        self._connections = TaskOwner()
         self.address = f"{LOOPBACK}:{self._listener.getsockname()[1]}"
         self.size_bytes = 0
 
@@ -31,15 +33,11 @@ class MeteredLink:
 
     async def __aexit__(self, *_exc: object) -> None:
         self._server.close()
-        for connection in self._connections:
-            connection.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
+        await self._connections.cancel()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = asyncio.create_task(self._forward(reader, writer))
-        self._connections.add(connection)
-        connection.add_done_callback(self._connections.discard)
+        connection = self._connections.start(self._forward(reader, writer))
         connection.add_done_callback(lambda _: writer.close())
 
     async def _forward(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:

@@ -1,10 +1,10 @@
 """Sends deletions of WAL files or mirror objects to the store, and tracks the objects that it keeps."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.health.findings import Finding, FindingCode
 
 logger = structlog.get_logger(__name__)
@@ -76,10 +76,7 @@ class Deletions(Generic[_N]):
             for batch in new:
                 await self._send(batch, delete)
 
-        senders = (send_new() for _ in range(_REQUESTS_AT_ONCE))
-        for error in await asyncio.gather(*senders, return_exceptions=True):
-            if error is not None:
-                raise error
+        await gather_all(send_new() for _ in range(_REQUESTS_AT_ONCE))
         for batch in _batches(again):
             if not await self._send(batch, delete):
                 return

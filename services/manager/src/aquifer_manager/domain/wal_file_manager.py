@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata.wal import (
     PinReason,
     WalCatalog,
@@ -87,12 +88,7 @@ class WalFileManager:
         known = {file.id async for file in self._catalog.files()}
         unknown = (file for file in stored if file.id not in known)
         readers = (self._record(store, unknown) for _ in range(_FOOTERS_AT_ONCE))
-        unreadable = 0
-        for result in await asyncio.gather(*readers, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
-            unreadable += result
-        self.unreadable_files = unreadable
+        self.unreadable_files = sum(await gather_all(readers))
 
     async def _record(self, store: StoredWal, files: Iterator[WalFile]) -> int:
         """Returns how many were unreadable."""

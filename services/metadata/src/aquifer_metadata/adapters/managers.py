@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Any, NoReturn, cast, get_args
 
+from aquifer_core._properties import Properties, refused
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import SegmentEvent
@@ -23,15 +24,12 @@ from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemote
 from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 
-_OF_THE_NODE = frozenset({"broker.id", "cluster.id", "log.dir"})
-"""Handed to every plugin (Kafka's RemoteLogManagerConfig); not needed here."""
 _NUMBERS = {
     "pool.size": "pool_size",
     "statement.timeout.ms": "statement_timeout_ms",
     "lock.timeout.ms": "lock_timeout_ms",
     "retry.after.ms": "retry_after_ms",
 }
-_KNOWN = frozenset({"dsn", "auto.migrate", "pooling", *_NUMBERS})
 
 
 def current_trace_id() -> str:
@@ -112,32 +110,17 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
 
 
 def _options(configs: Mapping[str, str]) -> tuple[DatabaseOptions, bool]:
-    for key in configs:
-        if key not in _KNOWN and key not in _OF_THE_NODE:
-            raise _refused(
-                key, f"unknown property {key}; valid properties are {', '.join(sorted(_KNOWN))}"
-            )
+    properties = Properties(configs)
+    properties.refuse_unknown(("dsn", "auto.migrate", "pooling", *_NUMBERS))
     if not configs.get("dsn"):
-        raise _refused(
+        raise refused(
             "dsn", "dsn is missing; set it to postgresql://user:password@host:port/database"
         )
     numbers: dict[str, Any] = {
-        field: _positive(key, configs[key]) for key, field in _NUMBERS.items() if key in configs
+        field: properties.positive(key, 0) for key, field in _NUMBERS.items() if key in configs
     }
-    auto_migrate = configs.get("auto.migrate", "true").lower()
-    if auto_migrate not in ("true", "false"):
-        raise _refused("auto.migrate", f"auto.migrate={auto_migrate} is neither true nor false")
+    auto_migrate = properties.boolean("auto.migrate", True)
     pooling = cast(Pooling, configs.get("pooling", "auto"))
     if pooling not in get_args(Pooling):
-        raise _refused("pooling", f"pooling={pooling} is invalid; use auto, session or transaction")
-    return DatabaseOptions(dsn=configs["dsn"], pooling=pooling, **numbers), auto_migrate == "true"
-
-
-def _positive(key: str, text: str) -> int:
-    if not text.isdecimal() or int(text) < 1:
-        raise _refused(key, f"{key}={text} is not a positive integer")
-    return int(text)
-
-
-def _refused(key: str, message: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(message, metadata={"key": key})
+        raise refused("pooling", f"pooling={pooling} is invalid; use auto, session or transaction")
+    return DatabaseOptions(dsn=configs["dsn"], pooling=pooling, **numbers), auto_migrate

@@ -4,6 +4,7 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
+from aquifer_core._properties import Properties
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -18,7 +19,6 @@ from aquifer_core.segment import (
 from aquifer_storage import __version__
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
-from aquifer_storage.adapters.properties import Properties
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import StorageOptions
@@ -53,7 +53,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         options = _options(properties)
         key_prefix = properties.text("key.prefix", "")
         ring_file = properties.text("encryption.key.ring.file", "")
-        properties.refuse_the_rest()
+        properties.refuse_unknown()
         ring = FileKeyRing(Path(ring_file)) if ring_file else None
         if ring is not None:
             await ring.check()

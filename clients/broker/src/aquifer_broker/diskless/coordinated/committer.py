@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
@@ -24,7 +25,6 @@ from opentelemetry import trace
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.committer import StoredBatch
 from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.protocol.traffic_metrics import produced
 
 logger = structlog.get_logger(__name__)
@@ -106,7 +106,7 @@ class CoordinatorCommitter:
     def __init__(
         self,
         client: CoordinatorClient,
-        tasks: BackgroundTasks,
+        tasks: TaskOwner,
         on_committed: Callable[[LogKey, int], None],
     ) -> None:
         """`on_committed` gets the offset after each committed batch."""

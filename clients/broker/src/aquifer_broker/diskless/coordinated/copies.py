@@ -9,6 +9,7 @@ from typing import Final
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.entries import Bounds
@@ -22,7 +23,6 @@ from aquifer_broker.diskless.coordinated.rereading import EntryReader
 from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.sweeps import Sweeps
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
@@ -47,7 +47,7 @@ class Copies:
         client: CoordinatorClient,
         partitions: HostedPartitions,
         bootstrap: RemoteBootstrap,
-        tasks: BackgroundTasks,
+        tasks: TaskOwner,
         downloads: WalDownloads,
     ) -> None:
         self.reader = EntryReader(client)

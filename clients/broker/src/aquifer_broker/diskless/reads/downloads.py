@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
 from aquifer_core.errors import AquiferError, CorruptDataError, CorruptRecordError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -15,7 +16,6 @@ from aquifer_core.runtime.limits import WeightedSemaphore
 
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.reads.cache import WalCache
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.diskless.telemetry import ReadCause
 from aquifer_broker.log.diskless.batches import LENGTH_AND_CRC
 
@@ -55,7 +55,7 @@ class _Range:
 class WalDownloads:
     """The downloads of one file take turns, and each serves all requests that have arrived."""
 
-    def __init__(self, store: WalStore, cache: WalCache, tasks: BackgroundTasks) -> None:
+    def __init__(self, store: WalStore, cache: WalCache, tasks: TaskOwner) -> None:
         self._store = store
         self._cache = cache
         self._tasks = tasks

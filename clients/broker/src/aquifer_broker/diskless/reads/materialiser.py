@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import (
     AquiferError,
@@ -26,7 +27,6 @@ from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.reads.downloads import RETRY_S, Download, Failure, WalDownloads
 from aquifer_broker.diskless.release import refresh_release
-from aquifer_broker.diskless.tasks import BackgroundTasks
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.log.diskless.records import Missing
@@ -44,7 +44,7 @@ class MaterialiserResources:
     downloads: WalDownloads
     cache: WalCache
     metadata: RemoteLogMetadataManager
-    tasks: BackgroundTasks
+    tasks: TaskOwner
 
 
 class Materialiser:

@@ -12,6 +12,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple, cast
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
@@ -149,10 +150,8 @@ class Verification:
         bad: list[_Listed] = []
         for start in range(0, len(listed), _AT_ONCE):
             some = listed[start : start + _AT_ONCE]
-            results = await asyncio.gather(*map(self._counts, some), return_exceptions=True)
+            results = await gather_all(map(self._counts, some))
             for candidate, counts in zip(some, results, strict=True):
-                if isinstance(counts, BaseException):
-                    raise counts
                 (good if counts else bad).append(candidate)
             if not (bad or self.is_lost):
                 self.offset = max(self.offset, some[-1].offsets.start)

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core._concurrency.fan_out import together
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.errors import (
     AquiferError,
@@ -21,7 +22,6 @@ from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.backoff import RETRIABLE, retry_until
-from aquifer_manager.domain.concurrency import together
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.progress import FetchProgress, Piece

@@ -4,7 +4,6 @@ An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open wh
 abort it. Google's parts are objects in that folder. Azure's are uncommitted blocks, which the service itself drops after a week.
 """
 
-import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Final, Protocol, TypeVar
 from uuid import uuid4
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer
 
@@ -132,7 +132,4 @@ class CloudUploads:
 
 
 async def _delete_together(store: ObjectStore, keys: Sequence[str]) -> None:
-    deletions = (store.delete([key]) for key in keys)
-    for outcome in await asyncio.gather(*deletions, return_exceptions=True):
-        if outcome is not None:
-            raise outcome
+    await gather_all(store.delete([key]) for key in keys)

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_rpc.telemetry import semconv
@@ -15,7 +16,6 @@ from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 
 logger = structlog.get_logger(__name__)
 
@@ -111,7 +111,7 @@ class AdaptiveLimit:
         _LIMITS.discard(self)
         while self._waiting:
             self._fail(self._waiting.popleft()[0], "the object store was closed")
-        await self._pauses.close()
+        await self._pauses.cancel()
 
     async def _acquire(self) -> None:
         if not self._waiting and self._in_use < self._permits:

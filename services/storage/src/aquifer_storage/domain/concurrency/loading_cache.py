@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteStorageUnavailableError
 from cachetools import LRUCache
-
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 
 _Key = TypeVar("_Key", bound=Hashable)
 _Value = TypeVar("_Value")
@@ -76,7 +75,7 @@ class LoadingCache(Generic[_Key, _Value]):
 
     async def close(self) -> None:
         """End the loads in progress."""
-        await self._tasks.close()
+        await self._tasks.cancel()
 
     async def _load(
         self,

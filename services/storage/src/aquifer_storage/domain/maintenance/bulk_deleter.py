@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
     InternalError,
@@ -13,7 +14,6 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.ports import BulkStore, ObjectStore
 
@@ -71,7 +71,7 @@ class BulkDeleter:
 
     async def close(self) -> None:
         """Waits for the requests that were given up. The store stays open."""
-        await self._requests.close()
+        await self._requests.cancel()
 
     async def _in_bulk(self, bulk: BulkStore, keys: Sequence[str]) -> Collection[str]:
         try:

@@ -1,10 +1,10 @@
 """Looks in a store for the newest objects that metadata knows."""
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
@@ -78,8 +78,5 @@ class StoreSampler:
 
     async def _absent(self, keys: Iterable[str]) -> set[str]:
         wanted = list(keys)
-        sizes = await asyncio.gather(*map(self._objects.size_bytes, wanted), return_exceptions=True)
-        for each in sizes:
-            if isinstance(each, BaseException):
-                raise each
+        sizes = await gather_all(map(self._objects.size_bytes, wanted))
         return {key for key, size in zip(wanted, sizes, strict=True) if size is None}

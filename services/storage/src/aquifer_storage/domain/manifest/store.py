@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,
@@ -13,7 +14,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
-from aquifer_storage.domain.concurrency.in_order import in_order
 from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.manifest.codec import (
     decode_manifest,

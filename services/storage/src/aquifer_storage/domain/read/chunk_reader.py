@@ -6,6 +6,7 @@ from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     CorruptSegmentError,
     RemoteResourceNotFoundError,
@@ -13,7 +14,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.manifest.store import segment_not_found
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.read.chunk_cache import ChunkCache, ChunkEntry, LoadedChunk
@@ -127,7 +127,7 @@ class ChunkReader:
     async def close(self) -> None:
         """End the reads in progress."""
         await self._following.close()
-        await self._reads.close()
+        await self._reads.cancel()
 
     def _demand(
         self,

@@ -5,12 +5,12 @@ from dataclasses import replace
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from cachetools import TTLCache
 
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
 from aquifer_storage.domain.read.read_ahead import ReadPlan
@@ -69,7 +69,7 @@ class NextSegments:
 
     async def close(self) -> None:
         """Cancel searches in progress."""
-        await self._tasks.close()
+        await self._tasks.cancel()
 
     async def _open(
         self,

@@ -9,6 +9,7 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core.errors import (
     AquiferError,
     CorruptSegmentError,
@@ -17,7 +18,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ports import Clock
 
-from aquifer_storage.domain.concurrency.in_order import in_order
 from aquifer_storage.domain.manifest.codec import decode_manifest, encode_abandoned, restored_as
 from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
 from aquifer_storage.domain.ports import ObjectStore, StoreClock

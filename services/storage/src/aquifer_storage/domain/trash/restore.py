@@ -12,13 +12,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import StoredSegment
 
-from aquifer_storage.domain.concurrency.in_order import in_order
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.manifest.codec import decode_manifest, encode_restored, restored_as
 from aquifer_storage.domain.manifest.model import Manifest

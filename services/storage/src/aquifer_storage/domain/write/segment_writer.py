@@ -5,6 +5,8 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 
 import structlog
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,
@@ -17,8 +19,6 @@ from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import CopyResult, LogSegmentData, LogSource, RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
-from aquifer_storage.domain.concurrency.keyed_locks import KeyedLocks
-from aquifer_storage.domain.concurrency.task_owner import TaskOwner
 from aquifer_storage.domain.limits.part_budget import PartBudget
 from aquifer_storage.domain.maintenance.rewrapping import Rewrapped, Rewrapper
 from aquifer_storage.domain.manifest.index_bundle import build_bundle, check_indexes, index_bytes

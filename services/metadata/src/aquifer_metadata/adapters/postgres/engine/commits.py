@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 import psycopg
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -36,7 +37,7 @@ class Commits:
         """After `timeout_s`, a commit that does not wait for a standby loses its connection."""
         self._parameters = parameters
         self._timeout_s = timeout_s
-        self._abandoned: set[asyncio.Task[None]] = set()
+        self._abandoned = TaskOwner()
 
     async def run(
         self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
@@ -50,18 +51,13 @@ class Commits:
         try:
             return await asyncio.shield(running)
         except asyncio.CancelledError:
-            finishing = asyncio.create_task(self._finish(running, connection, release.pop_all()))
-            self._abandoned.add(finishing)
-            finishing.add_done_callback(self._abandoned.discard)
+            self._abandoned.start(self._finish(running, connection, release.pop_all()))
             raise
 
     async def close(self) -> None:
         """Disconnects from abandoned commits; PostgreSQL completes them."""
         await asyncio.sleep(0)  # a task that is cancelled before it starts does not clean up
-        for task in self._abandoned:
-            task.cancel()
-        if self._abandoned:
-            await asyncio.wait(self._abandoned)
+        await self._abandoned.cancel()
 
     async def _finish(
         self, running: asyncio.Task[Any], connection: AsyncConnection, release: AsyncExitStack

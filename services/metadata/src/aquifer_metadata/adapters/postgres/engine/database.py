@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -128,7 +129,7 @@ class Database:
         )
         ping_idle_connections(self.engine.sync_engine)
         self._pool = pools.record_of(self.engine.sync_engine)
-        self._returns: set[asyncio.Task[None]] = set()
+        self._returns = TaskOwner(on_failure=lambda _: None)  # the waiter, if any, gets the error
         self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
         self._commits = Commits(self.parameters, timeout_s=options.statement_timeout_ms / 1000 + 1)
         self.connections_opened = 0
@@ -141,8 +142,7 @@ class Database:
     async def __aexit__(self, *exc_info: object) -> None:
         self._pool.close()
         await self._commits.close()
-        if self._returns:  # releases whose callers were cancelled
-            await asyncio.wait(self._returns, timeout=_RETURN_S)
+        await self._returns.drain(_RETURN_S)  # releases whose callers were cancelled
         await self.engine.dispose()
 
     async def ping(self) -> None:
@@ -252,15 +252,7 @@ class Database:
 
     async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        returned = asyncio.create_task(_close(connection))
-        self._returns.add(returned)
-        returned.add_done_callback(self._returned)
-        await asyncio.shield(returned)
-
-    def _returned(self, task: asyncio.Task[None]) -> None:
-        self._returns.discard(task)
-        if not task.cancelled():
-            task.exception()  # delivered to the waiter, if any
+        await asyncio.shield(self._returns.start(_close(connection)))
 
     def _translated(self, error: DBAPIError, *, committing: bool) -> Exception:
         state: str | None = getattr(error.orig, "sqlstate", None)

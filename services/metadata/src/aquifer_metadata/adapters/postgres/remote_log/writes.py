@@ -1,10 +1,9 @@
 """Segment metadata writes, serialized per partition by a row lock."""
 
-import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
-from weakref import WeakValueDictionary
 
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.capabilities.log_start import moves_log_start
 from aquifer_core.errors import ErrorReason, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -53,8 +52,7 @@ class RemoteLogWrites:
         self._clock = clock
         self._trace_id = trace_id
         self._fast_path = plain.FastPath(database)
-        # Kept only while in use.
-        self._turns: WeakValueDictionary[PartitionKey, asyncio.Lock] = WeakValueDictionary()
+        self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         tip = metadata.topic_id_partition
@@ -185,10 +183,8 @@ class RemoteLogWrites:
     ) -> bool:
         """Tries the single-statement path; False if it did not apply and changed nothing."""
         values |= plain.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
-        key = partition_key(tip)
-        turn = self._turns.get(key) or self._turns.setdefault(key, asyncio.Lock())
         # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
-        async with turn:
+        async with self._turns.hold(partition_key(tip)):
             done = await self._fast_path.has_effect(values)
         if done:
             self._signal.changed(partition_signal(tip))

@@ -1,0 +1,56 @@
+"""Ways to run calls concurrently, which differ in what a failure does. All raise the failure itself, not an exception group."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from typing import TypeVar
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Runs all calls to their end, then returns the results in order or raises the first failure in that order."""
+    results = []
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results
+
+
+async def together(background: Coroutine[None, None, T], here: Awaitable[R]) -> tuple[T, R]:
+    """Awaits `here` in this task and `background` in another one. When one fails, the other is cancelled.
+
+    An asynchronous generator that holds context variables must be advanced by one task, so advance it in `here`.
+    """
+    try:
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(background)
+            result = await here
+    except BaseExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+    return task.result(), result
+
+
+async def in_order(
+    items: AsyncIterator[T], work: Callable[[T], Coroutine[None, None, R]], at_once: int
+) -> AsyncGenerator[R, None]:
+    """Processes up to `at_once` items concurrently and yields the results in order.
+
+    Closing the generator, or the first failure, cancels the work in flight.
+    """
+    running: deque[asyncio.Task[R]] = deque()
+    try:
+        async for item in items:
+            running.append(asyncio.create_task(work(item)))
+            if len(running) == at_once:
+                yield await running[0]
+                running.popleft()
+        while running:
+            yield await running[0]
+            running.popleft()
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
