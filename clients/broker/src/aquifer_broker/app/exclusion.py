@@ -68,14 +68,16 @@ class Exclusion:
                     connection.drain()
 
     async def _is_unlisted(self) -> bool:
-        others = [each for each in self._view.live_brokers() if each.broker_id != self._node_id]
+        others = [
+            broker for broker in self._view.live_brokers() if broker.broker_id != self._node_id
+        ]
         for broker in random.sample(others, min(len(others), _WITNESSES)):
             with suppress(UnavailableError, TimeoutError):
                 async with asyncio.timeout(_ANSWER_S):
                     response = await self._peer(broker.broker_id, "exclusion").request(
                         ApiKey.METADATA, _METADATA_VERSION, {"topics": ()}
                     )
-                listed = [each.node_id for each in response.brokers]
+                listed = [broker.node_id for broker in response.brokers]
                 if response.cluster_id == self._view.cluster_id and self._node_id not in listed:
                     return True
         return False

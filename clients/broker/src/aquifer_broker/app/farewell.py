@@ -30,10 +30,10 @@ async def send_clients_away(
     """
 
     def connections() -> list[KafkaChannel]:
-        return [each for server in servers for each in server.client_connections()]
+        return [connection for server in servers for connection in server.client_connections()]
 
     def has_others() -> bool:
-        return any(each.broker_id != node_id for each in view.live_brokers())
+        return any(broker.broker_id != node_id for broker in view.live_brokers())
 
     async def stay(seconds: float) -> None:
         for _ in range(round(seconds / _STEP_S)):
@@ -44,10 +44,10 @@ async def send_clients_away(
     if hurry.is_set() or not (is_stateless or has_coordinated_topics(view)) or not connections():
         return
     await view.wait_until(lambda: view.is_aside or not has_others(), _REFUSING_S)
-    for each in connections():
-        each.client.hurry()
+    for connection in connections():
+        connection.client.hurry()
     await stay(_REFUSING_S)
     if is_stateless:
-        for each in connections():
-            each.drain()
+        for connection in connections():
+            connection.drain()
         await stay(_ANSWERING_S)

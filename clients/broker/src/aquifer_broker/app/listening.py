@@ -39,9 +39,9 @@ def peer_endpoint(config: BrokerConfig, broker: BrokerInfo) -> Endpoint | None:
     # An extra port has no other name, and copies the first listener.
     source = next(
         (
-            each
-            for each in broker.endpoints
-            if each != chosen and (each.host, each.port) == (chosen.host, chosen.port)
+            endpoint
+            for endpoint in broker.endpoints
+            if endpoint != chosen and (endpoint.host, endpoint.port) == (chosen.host, chosen.port)
         ),
         broker.endpoints[0],
     )
@@ -99,9 +99,9 @@ async def listen(
             )
         )
     # Other listeners' names may resolve only where their clients are.
-    for each in config.advertised_listeners:
-        if each.name == config.security.inter_broker.name and each.host:
-            await starting.enter_async_context(own_name_check(each.name, each.host))
+    for advertised in config.advertised_listeners:
+        if advertised.name == config.security.inter_broker.name and advertised.host:
+            await starting.enter_async_context(own_name_check(advertised.name, advertised.host))
     return servers
 
 
@@ -144,13 +144,15 @@ async def advertised_endpoints(
     clients. `ports` maps listener names to bound ports.
     """
     own_name = ""
-    if any(not each.host for each in config.advertised_listeners):
+    if any(not listener.host for listener in config.advertised_listeners):
         own_name = await asyncio.to_thread(socket.getfqdn)
     endpoints = {
-        each.name: Endpoint(
-            listener=each.name, host=each.host or own_name, port=each.port or ports[each.name]
+        listener.name: Endpoint(
+            listener=listener.name,
+            host=listener.host or own_name,
+            port=listener.port or ports[listener.name],
         )
-        for each in config.advertised_listeners
+        for listener in config.advertised_listeners
     }
     name = inter_broker_listener(config)
     inter_broker = endpoints.get(name) or replace(

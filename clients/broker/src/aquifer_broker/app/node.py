@@ -206,7 +206,7 @@ class BrokerNode:
         starting.push_async_callback(
             send_clients_away,
             self.view,
-            [each for name, each in self.servers.items() if name != INTER_BROKER_ENDPOINT],
+            [server for name, server in self.servers.items() if name != INTER_BROKER_ENDPOINT],
             self.hurry,
             node_id=self.config.node_id,
             is_stateless=self.config.is_stateless,
@@ -229,7 +229,9 @@ class BrokerNode:
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
-            listeners={each.name: self.port(each.name) for each in self.config.listeners},
+            listeners={
+                listener.name: self.port(listener.name) for listener in self.config.listeners
+            },
             inter_broker_port=self.port(inter_broker_listener(self.config)),
         )
 

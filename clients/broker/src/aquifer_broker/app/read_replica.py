@@ -73,7 +73,7 @@ async def start_read_replica(
     with ClusterIdentity(as_replica=True).presented():
         source = SourceClient(
             await channel(*role.endpoints, is_source=True),
-            [await channel(each) for each in config.manager_endpoints],
+            [await channel(endpoint) for endpoint in config.manager_endpoints],
         )
         cluster_id = await acquire_id(partial(_bind, config, source, own))
         storage, metadata = plugins[0](), plugins[1]()

@@ -233,7 +233,10 @@ async def _checked_metadata_topic(base: Foundation, channel: Channel) -> Metadat
         remedy = f"the metadata topic needs a disk; start a broker that has one first, or {USE_POSTGRESQL}"
         raise refusal(STATELESS, "true", remedy)
     properties.check_listener(
-        {each.name: config.security_protocols[each.name] for each in config.advertised_listeners}
+        {
+            listener.name: config.security_protocols[listener.name]
+            for listener in config.advertised_listeners
+        }
     )
     return keeper
 

@@ -77,7 +77,9 @@ class GrpcAccessStore:
             async for part in call_stream(
                 self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S
             ):
-                quotas |= {quota_key_from_pb(each): each.bytes_per_second for each in part.quotas}
+                quotas |= {
+                    quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas
+                }
         except AquiferError as error:
             if is_unimplemented(error):
                 return None
@@ -86,7 +88,7 @@ class GrpcAccessStore:
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
         request = pb.AlterClientQuotasRequest(
-            changes=[quota_to_pb(*each) for each in changes.items()]
+            changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
         try:

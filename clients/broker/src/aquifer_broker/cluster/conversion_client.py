@@ -52,7 +52,7 @@ class ConversionClient:
         self, reports: Sequence[Progress]
     ) -> AsyncIterator[pb.ReportConversionsRequest]:
         yield pb.ReportConversionsRequest(broker_id=self._broker_id, reports=map(_to_pb, reports))
-        for piece in logs_to_pb(each.log for each in reports if each.log):
+        for piece in logs_to_pb(report.log for report in reports if report.log):
             yield pb.ReportConversionsRequest(broker_id=self._broker_id, log=piece)
 
 

@@ -49,8 +49,8 @@ class GrpcGroupLag:
             raise
         return LagSummary(
             largest=tuple(
-                GroupLag(each.group_id, KafkaUuid.parse(each.topic_id), each.lag)
-                for each in response.largest
+                GroupLag(group.group_id, KafkaUuid.parse(group.topic_id), group.lag)
+                for group in response.largest
             ),
             other_lag=response.other_lag if response.HasField("other_lag") else None,
         )

@@ -87,7 +87,7 @@ class GrpcGroupStateStore:
             "states",
             _DEADLINE_S,
         )
-        return [share_state_from_pb(each) for each in states]
+        return [share_state_from_pb(state) for state in states]
 
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination

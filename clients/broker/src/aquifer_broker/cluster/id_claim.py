@@ -117,5 +117,5 @@ def lock_id(log_dirs: Iterable[Path]) -> str:
     # Without a boot id (outside Linux), only the host name tells a cloned machine apart.
     boot_id = _BOOT_ID.read_text() if _BOOT_ID.exists() else ""
     locks = [(path / ".lock").stat() for path in log_dirs]
-    identity = (socket.gethostname(), boot_id, sorted((each.st_dev, each.st_ino) for each in locks))
+    identity = (socket.gethostname(), boot_id, sorted((lock.st_dev, lock.st_ino) for lock in locks))
     return hashlib.sha256(repr(identity).encode()).hexdigest()

@@ -180,7 +180,7 @@ class GrpcClusterMetadata:
             deadline_s=self._deadline_s,
             retry=False,
         )
-        return [topic_result_from_pb(each) for each in answer.results]
+        return [topic_result_from_pb(result) for result in answer.results]
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
@@ -193,7 +193,7 @@ class GrpcClusterMetadata:
             deadline_s=self._deadline_s,
             retry=False,
         )
-        return [topic_result_from_pb(each) for each in answer.results]
+        return [topic_result_from_pb(result) for result in answer.results]
 
     async def create_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool = False
@@ -208,7 +208,7 @@ class GrpcClusterMetadata:
             deadline_s=self._deadline_s,
             retry=False,
         )
-        return [topic_result_from_pb(each) for each in answer.results]
+        return [topic_result_from_pb(result) for result in answer.results]
 
     async def alter_configs(
         self,
@@ -236,7 +236,7 @@ class GrpcClusterMetadata:
             pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes)),
             deadline_s=_LEADERSHIP_DEADLINE_S,
         )
-        return [partition_result_from_pb(each) for each in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
@@ -263,7 +263,7 @@ class GrpcClusterMetadata:
             ),
             deadline_s=self._deadline_s,
         )
-        return [partition_result_from_pb(each) for each in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
@@ -280,7 +280,7 @@ class GrpcClusterMetadata:
             ),
             deadline_s=self._deadline_s,
         )
-        return [partition_result_from_pb(each) for each in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def summarize_lag(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
@@ -314,7 +314,7 @@ class GrpcClusterMetadata:
         """Existing offsets; None selects all of the group's."""
         named = _partitions(partitions)
         found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
-        return [group_offset_from_pb(each) for each in found]
+        return [group_offset_from_pb(offset) for offset in found]
 
     async def has_offsets(self, group_id: str) -> bool:
         request = pb.FetchOffsetsRequest(group_id=group_id, page_size=1)
@@ -346,7 +346,7 @@ class GrpcClusterMetadata:
             "due",
             _SCAN_DEADLINE_S,
         )
-        return [due_offsets_from_pb(each) for each in found]
+        return [due_offsets_from_pb(due) for due in found]
 
     async def expire_offsets(
         self, group_id: str, expiry: OffsetExpiry, coordination: Coordination

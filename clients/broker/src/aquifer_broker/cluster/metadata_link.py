@@ -138,7 +138,9 @@ class BrokerLease:
 
     def set_withdrawn(self, is_withdrawn: bool) -> None:
         """Changes the registration, which keeps its epoch."""
-        features = tuple(each for each in self._broker.features if each != WITHDRAWN_FEATURE)
+        features = tuple(
+            feature for feature in self._broker.features if feature != WITHDRAWN_FEATURE
+        )
         self._broker = replace(
             self._broker, features=features + (WITHDRAWN_FEATURE,) * is_withdrawn
         )

@@ -44,8 +44,8 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
     request = pb.ReportLocalLogsRequest(
         broker_id=broker_id,
         cluster_id=inventory.cluster_id,
-        logs=[pb.LocalLog(**asdict(each)) for each in inventory.logs.values()],
-        strays=[pb.LocalLog(**asdict(each)) for each in inventory.strays.values()],
+        logs=[pb.LocalLog(**asdict(log)) for log in inventory.logs.values()],
+        strays=[pb.LocalLog(**asdict(stray)) for stray in inventory.strays.values()],
     )
     for attempt in count():
         log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
@@ -63,7 +63,9 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
             log("recovery_waiting_for_brokers", broker_ids=list(response.awaited_brokers))
         await asyncio.sleep(_RETRY_S)
     if response.recovered:
-        adopted = {(each.topic, each.partition): each.topic_id for each in response.adopted_strays}
+        adopted = {
+            (stray.topic, stray.partition): stray.topic_id for stray in response.adopted_strays
+        }
         await on_disk(adopt_strays, inventory, adopted)
         # The best surviving replica may have been out of sync, and end before the remote segments do.
         for directory in inventory.logs:

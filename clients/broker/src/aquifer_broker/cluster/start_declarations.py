@@ -54,7 +54,7 @@ class StartDeclarations:
             with suppress(TimeoutError):
                 await asyncio.wait_for(ended.wait(), self._wait_s)
             self._is_behind |= not ended.is_set()
-        if self._path and (left := [each for each in starts if each[0] in self._pending]):
+        if self._path and (left := [start for start in starts if start[0] in self._pending]):
             await asyncio.to_thread(_append, self._path, left)
 
     async def _deliver(self) -> None:

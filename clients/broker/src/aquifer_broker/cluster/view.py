@@ -84,7 +84,7 @@ class ClusterView:
 
     def partitions(self) -> Iterable[tuple[TopicInfo, PartitionInfo]]:
         """Every partition with its topic."""
-        return [(topic, each) for topic in self._topics.values() for each in topic.partitions]
+        return [(topic, info) for topic in self._topics.values() for info in topic.partitions]
 
     def topic(self, name: str) -> TopicInfo | None:
         return self._topics.get(name)
@@ -190,18 +190,18 @@ class ClusterView:
     def _apply_brokers(self, update: ClusterUpdate) -> bool:
         brokers = {} if update.is_snapshot else dict(self._brokers)
         brokers.update({broker.broker_id: broker for broker in update.brokers})
-        for each in self._brokers.values():
+        for broker in self._brokers.values():
             # Removal only means that its lease has ended; it will register again.
-            if each.is_stateless and each.incarnation == self._incarnation:
-                brokers.setdefault(each.broker_id, replace(each, alive=False))
+            if broker.is_stateless and broker.incarnation == self._incarnation:
+                brokers.setdefault(broker.broker_id, replace(broker, alive=False))
         changed = brokers != self._brokers
         self._brokers = brokers
         if self._incarnation is not None:
-            own = (each for each in brokers.values() if each.incarnation == self._incarnation)
+            own = (broker for broker in brokers.values() if broker.incarnation == self._incarnation)
             has_registered = self.is_replaced or self.broker_epoch >= 0
-            self.broker_epoch = next((each.broker_epoch for each in own), -1)
+            self.broker_epoch = next((broker.broker_epoch for broker in own), -1)
             self.is_replaced = has_registered and self.broker_epoch < 0
-            others = {each.incarnation for each in serving(brokers.values(), coordinated=False)}
+            others = {broker.incarnation for broker in serving(brokers.values(), coordinated=False)}
             self.is_aside = (
                 self.broker_epoch >= 0 and bool(others) and self._incarnation not in others
             )

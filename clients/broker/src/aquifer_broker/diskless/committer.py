@@ -110,7 +110,7 @@ class LeaderCommitter:
         return None
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
-        added = {each.coordinates: _Pending(each) for each in batches}
+        added = {batch.coordinates: _Pending(batch) for batch in batches}
         self._pending.update(added)
         self._send(added.values())
 
@@ -132,30 +132,30 @@ class LeaderCommitter:
     def _send(self, batches: Iterable[_Pending]) -> None:
         leaders = Leaders(self._view)
         by_leader: dict[int, list[_Pending]] = {}
-        for each in batches:
-            leader, epoch = leaders.of(each.batch.partition)
-            by_leader.setdefault(leader, []).append(each)
+        for pending in batches:
+            leader, epoch = leaders.of(pending.batch.partition)
+            by_leader.setdefault(leader, []).append(pending)
             if leader != NO_LEADER:
-                each.leader_epoch = epoch
-                if each.first_leader_epoch < 0:
-                    each.first_leader_epoch = epoch
+                pending.leader_epoch = epoch
+                if pending.first_leader_epoch < 0:
+                    pending.first_leader_epoch = epoch
         leaderless = by_leader.pop(NO_LEADER, ())
         for leader, led in by_leader.items():
             self._outbox.post_all(leader, map(_encoded, led), partial(self._undelivered, led))
             self._send_later(led, _RESEND_S)
-        self._retry([(each.batch.coordinates, _NO_LEADER) for each in leaderless])
+        self._retry([(pending.batch.coordinates, _NO_LEADER) for pending in leaderless])
 
     def _send_later(self, batches: Sequence[_Pending], delay_s: float) -> None:
         waiting = dict.fromkeys(batches)
         timer = asyncio.get_running_loop().call_later(delay_s, lambda: self._send(tuple(waiting)))
         resend = _Resend(timer, waiting)
-        for each in waiting:
-            each.cancel_resend()
-            each.resend = resend
+        for pending in waiting:
+            pending.cancel_resend()
+            pending.resend = resend
 
     def _undelivered(self, batches: Sequence[_Pending], cause: str) -> None:
         result = CommitResult(ErrorCode.request_timed_out, cause)
-        self._retry([(each.batch.coordinates, result) for each in batches])
+        self._retry([(pending.batch.coordinates, result) for pending in batches])
 
     def _retry(self, failures: Iterable[tuple[Coordinates, CommitResult]]) -> None:
         failed = []
@@ -167,9 +167,9 @@ class LeaderCommitter:
                     self._complete(stored, result)
         by_failures: dict[int, list[_Pending]] = {}
         # A batch that is given up takes its successors with it.
-        for each in failed:
-            if each.batch.coordinates in self._pending:
-                by_failures.setdefault(each.failures, []).append(each)
+        for retried in failed:
+            if retried.batch.coordinates in self._pending:
+                by_failures.setdefault(retried.failures, []).append(retried)
         for count, batches in by_failures.items():
             self._send_later(batches, _BACKOFF_S * count)
 
@@ -182,9 +182,9 @@ class LeaderCommitter:
         if change.topics:
             leaders = Leaders(self._view)
             moved = [
-                each
-                for each in self._pending.values()
-                if leaders.of(each.batch.partition)[1] != each.leader_epoch
+                pending
+                for pending in self._pending.values()
+                if leaders.of(pending.batch.partition)[1] != pending.leader_epoch
             ]
             if moved:
                 self._send_later(moved, 0)

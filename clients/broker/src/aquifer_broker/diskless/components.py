@@ -189,10 +189,13 @@ class DisklessComponents:
     async def reports(self, partitions: Sequence[TopicIdPartition]) -> list[WalReport]:
         """Reports for the WAL File Manager, leaving out partitions that cannot report here and now."""
         found = (
-            self._partitions.leader_by_id(each.topic_id, each.partition) for each in partitions
+            self._partitions.leader_by_id(partition.topic_id, partition.partition)
+            for partition in partitions
         )
-        led = [each for each in found if isinstance(each, Replica)]
-        await self._refresh(each.log for each in led if release.has_unrecorded_deletion(each.log))
+        led = [leader for leader in found if isinstance(leader, Replica)]
+        await self._refresh(
+            replica.log for replica in led if release.has_unrecorded_deletion(replica.log)
+        )
         reports = []
         for partition in led:
             try:
@@ -259,7 +262,7 @@ class DisklessComponents:
             await self._maintain_segments()
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
-        telemetry.BUFFER_BYTES.set(sum(each.buffer.used for each in self._writers))
+        telemetry.BUFFER_BYTES.set(sum(writer.buffer.used for writer in self._writers))
         self.windows.check()
 
     async def _maintain_segments(self) -> None:
@@ -267,11 +270,11 @@ class DisklessComponents:
         self.cache.retain(oldest_epoch, floor)
         if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
             self._retained_epoch = needed_epoch
-            for each in (self._shared, self._coordinated):
-                each.downloads.retain(needed_epoch)
+            for resources in (self._shared, self._coordinated):
+                resources.downloads.retain(needed_epoch)
 
     def _diskless_logs(self) -> list[Log]:
-        logs = (each.log for each in self._partitions.hosted())
+        logs = (partition.log for partition in self._partitions.hosted())
         return [log for log in logs if log.diskless.segments and log.is_online]
 
     def _cache_directories(self) -> list[Path]:
@@ -286,5 +289,5 @@ class DisklessComponents:
     async def _delete_cache(self) -> None:
         self.cache.move_to(self.cache.directory)
         for directory in self._cache_directories():
-            for each in (directory, directory.with_name(_COPIES_DIRECTORY)):
-                await on_disk(partial(shutil.rmtree, each, ignore_errors=True))
+            for stale in (directory, directory.with_name(_COPIES_DIRECTORY)):
+                await on_disk(partial(shutil.rmtree, stale, ignore_errors=True))

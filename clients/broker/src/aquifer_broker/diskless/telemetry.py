@@ -47,7 +47,7 @@ def put_span(
     attributes: dict[str, str | int] = {semconv.WAL_FILE.key: name, semconv.BYTES.key: size_bytes}
     with _shared_span(semconv.DISKLESS_PUT_SPAN, sampled, attributes) as span:
         # A request that timed out has ended.
-        for request in filter(lambda each: each.is_recording(), sampled):
+        for request in filter(lambda span: span.is_recording(), sampled):
             request.set_attribute(semconv.WAL_FILE.key, name)
             if request is not sampled[0]:
                 request.add_link(span.get_span_context())
@@ -79,7 +79,7 @@ def read_span(file: WalFileId, size_bytes: int, cause: ReadCause | None) -> Iter
 
 
 def _sampled(spans: Iterable[trace.Span]) -> list[trace.Span]:
-    return [each for each in dict.fromkeys(spans) if each.get_span_context().trace_flags.sampled]
+    return [span for span in dict.fromkeys(spans) if span.get_span_context().trace_flags.sampled]
 
 
 def _shared_span(
@@ -90,6 +90,6 @@ def _shared_span(
     return TRACER.start_as_current_span(
         declared.name,
         context=trace.set_span_in_context(parent),
-        links=[trace.Link(each.get_span_context()) for each in others],
+        links=[trace.Link(other.get_span_context()) for other in others],
         attributes=attributes if causes else {**attributes, semconv.ROUTINE.key: True},
     )

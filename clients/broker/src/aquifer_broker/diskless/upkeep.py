@@ -46,8 +46,8 @@ class SegmentUpkeep:
                 except AquiferError as error:
                     partition = str(log.topic_id_partition)
                     logger.warning("log_maintenance_failed", partition=partition, error=str(error))
-                for each in log.diskless.segments:
-                    oldest_epoch = min(oldest_epoch, each.oldest_epoch)
+                for segment in log.diskless.segments:
+                    oldest_epoch = min(oldest_epoch, segment.oldest_epoch)
                 if isinstance(log, Tail) and log.segment_count > 1:
                     rolled_batches += await _limit(
                         log, _MAX_ROLLED_BATCHES - rolled_batches, now_ms
@@ -62,16 +62,16 @@ class SegmentUpkeep:
         limit_ms = self._segment_ms if active_offset else _first_limit_ms(log, self._segment_ms)
         age_ms, floor = min(limit_ms, log.config.max_segment_ms), diskless.floor
         has_obsolete = False
-        for each in tuple(diskless.segments):
-            if each.offsets[0] == active_offset:
+        for segment in tuple(diskless.segments):
+            if segment.offsets[0] == active_offset:
                 # A new home's segment is young, but its batches need not be.
-                if each.started_ms <= now_ms - age_ms or (
-                    isinstance(log, Tail) and each.predates(floor - age_ms, now_ms - age_ms)
+                if segment.started_ms <= now_ms - age_ms or (
+                    isinstance(log, Tail) and segment.predates(floor - age_ms, now_ms - age_ms)
                 ):
                     await log.roll_active()
-            elif each.end_offset <= diskless.released_offset and each.newest_epoch <= floor:
-                if log.config.compact or not self._is_cached(each):
-                    log.serve_remotely_below(each.end_offset)
+            elif segment.end_offset <= diskless.released_offset and segment.newest_epoch <= floor:
+                if log.config.compact or not self._is_cached(segment):
+                    log.serve_remotely_below(segment.end_offset)
                 has_obsolete = True
         if has_obsolete:
             await log.apply_local_retention()
@@ -90,14 +90,16 @@ def _first_limit_ms(log: Log, limit_ms: int) -> int:
 async def _limit(tail: Tail, room_batches: int, now_ms: int) -> int:
     """Keeps a tail's newest rolled segments that fit, and returns their batches. Tiering normally keeps them few."""
     kept = 0
-    for each in tail.diskless.all[-2::-1]:
-        is_needed = each.has_fillers or each.is_folded or each.started_ms > now_ms - _IN_USE_MS
-        if is_needed or kept + len(each.files) <= room_batches:
-            kept += len(each.files)
-        elif each.end_offset > tail.diskless.released_offset:
-            tail.fold(each)
+    for segment in tail.diskless.all[-2::-1]:
+        is_needed = (
+            segment.has_fillers or segment.is_folded or segment.started_ms > now_ms - _IN_USE_MS
+        )
+        if is_needed or kept + len(segment.files) <= room_batches:
+            kept += len(segment.files)
+        elif segment.end_offset > tail.diskless.released_offset:
+            tail.fold(segment)
         else:
-            tail.serve_remotely_below(each.end_offset)
+            tail.serve_remotely_below(segment.end_offset)
             await tail.apply_local_retention()
             break
     return kept

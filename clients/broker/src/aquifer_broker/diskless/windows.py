@@ -154,7 +154,7 @@ class _Window:
 
     def leaves_records_behind(self, now_s: float) -> bool:
         """Judges a window that has just become full."""
-        if any(each.is_fresh for each in self.in_flight):
+        if any(request.is_fresh for request in self.in_flight):
             self._ended_full = False
             return self._lagging is not None and now_s - self._lagging_s < _EVIDENCE_S
         if not self.has_true_times and self.size == 1 and self.in_flight_bytes < _LARGE_BATCH_BYTES:
@@ -166,7 +166,7 @@ class _Window:
         last_bytes = self.in_flight[-1].size_bytes
         if self.in_flight[0].arrived_s < self.pacing.ends_s:
             # The request that ends a pause is large, wherever it is in the window.
-            last_bytes = min(each.size_bytes for each in self.in_flight)
+            last_bytes = min(request.size_bytes for request in self.in_flight)
         self._ended_full = last_bytes >= _FULL_SHARE * mean_bytes
         return self._ended_full or ended_full
 
@@ -230,7 +230,7 @@ class ProducerWindows:
         if is_full:
             self._judge(window, batches, now_s)
         if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _HURRY_FOR_S:
-            held_s = max(self._hurry(each, client, window, backlog) for each in self._writers)
+            held_s = max(self._hurry(writer, client, window, backlog) for writer in self._writers)
             if is_full:
                 backlog.held_s += held_s
         return True
@@ -245,7 +245,7 @@ class ProducerWindows:
         window.remove(now_s)
         if not (client.may_pause and self._settings.paces_producers):
             return 0
-        closes_s = min(each.next_closing_s() for each in self._writers)
+        closes_s = min(writer.next_closing_s() for writer in self._writers)
         return int(1000 * window.pacing.pause_s(now_s, closes_s, is_stalled=is_stalled))
 
     def check(self) -> None:

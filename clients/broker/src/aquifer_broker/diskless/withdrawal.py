@@ -110,7 +110,11 @@ class Withdrawal:
 
     def _others(self) -> list[BrokerInfo]:
         live = self._view.live_brokers()
-        return [each for each in live if each.broker_id != self._node_id and not each.is_withdrawn]
+        return [
+            broker
+            for broker in live
+            if broker.broker_id != self._node_id and not broker.is_withdrawn
+        ]
 
     async def _works_elsewhere(self, name: str) -> bool:
         """Brokers of earlier releases refuse the request."""

@@ -234,7 +234,9 @@ class WalWriter:
         if (
             self._open is None
             or self._closed_s > since_s
-            or not any(each.connection is connection for each in reversed(self._open.requests))
+            or not any(
+                request.connection is connection for request in reversed(self._open.requests)
+            )
         ):
             return 0.0
         now_s = self._loop.time()
@@ -253,7 +255,7 @@ class WalWriter:
         if not stream:
             return True
         done, _ = await asyncio.wait([write.future() for write in stream])
-        return all(each.result().error is _OK for each in done)
+        return all(future.result().error is _OK for future in done)
 
     def give_up(self, cause: str) -> None:
         """Fails all batches without a result, so that their producers turn to another broker."""
@@ -293,7 +295,7 @@ class WalWriter:
         self._timer = None
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
             return
-        arriving = [each for each in arriving or file.requests if each.is_arriving]
+        arriving = [request for request in arriving or file.requests if request.is_arriving]
         if arriving and self._loop.time() < self._due_s + self._settings.interval_s / 2:
             self._timer = self._loop.call_later(_ARRIVAL_POLL_S, self._close_due_file, arriving)
         else:
@@ -360,10 +362,10 @@ class WalWriter:
         """Partitions of one leader are adjacent in a file, so that it reads them with one request."""
         groups: dict[tuple[int, bytes, int], list[tuple[Write, bytes]]] = {}
         leaders = Leaders(self._view)
-        for each in file.batches:
-            partition = each[0].partition
+        for entry in file.batches:
+            partition = entry[0].partition
             place = leaders.of(partition)[0], partition.topic_id.raw, partition.partition
-            groups.setdefault(place, []).append(each)
+            groups.setdefault(place, []).append(entry)
         return [groups[place] for place in sorted(groups)]
 
     def _commit_stored(self, file: _File) -> None:

@@ -25,7 +25,7 @@ def is_diskless(topic: TopicInfo | None) -> bool:
 
 def has_coordinated_topics(view: ClusterView) -> bool:
     """Whether the cluster has any."""
-    return any(is_coordinated(each.configs) for each in view.topics.values())
+    return any(is_coordinated(topic.configs) for topic in view.topics.values())
 
 
 def zone_of(client_id: str | None) -> str | None:
@@ -37,9 +37,9 @@ def zone_of(client_id: str | None) -> str | None:
 def named_rack(marked: str, racks: Iterable[str]) -> str | None:
     """The longest rack that a result of `zone_of` starts with, up to a separator."""
     matching = (
-        each
-        for each in racks
-        if each and marked.startswith(each) and not marked[len(each) : len(each) + 1].isalnum()
+        rack
+        for rack in racks
+        if rack and marked.startswith(rack) and not marked[len(rack) : len(rack) + 1].isalnum()
     )
     rack = max(matching, key=len, default=None)
     if rack is None:

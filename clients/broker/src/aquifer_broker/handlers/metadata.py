@@ -86,7 +86,7 @@ class MetadataHandler:
         return {
             "brokers": brokers,
             "cluster_id": view.cluster_id,
-            "controller_id": _controller(self._services, [each["node_id"] for each in brokers]),
+            "controller_id": _controller(self._services, [broker["node_id"] for broker in brokers]),
             "topics": topics,
             "error_code": ErrorCode.none,
         }
@@ -115,9 +115,9 @@ class MetadataHandler:
             errors = await self._create_missing(call, allows)
         described: set[KafkaUuid] = set()
         entries = []
-        for each in requested:
-            if (topic := self._services.topic_of(each)) is None:
-                entries.append(self._unknown(each, errors))
+        for named in requested:
+            if (topic := self._services.topic_of(named)) is None:
+                entries.append(self._unknown(named, errors))
             elif topic.topic_id not in described:  # it may be named once by name and once by id
                 described.add(topic.topic_id)
                 entries.append(await self._describe(topic, call))
@@ -169,7 +169,7 @@ class MetadataHandler:
         view, listener = self._services.view, call.client.listener
         zone, coordinated = None, is_coordinated(topic.configs)
         if is_diskless(topic) and (marked := zone_of(call.request.client_id)):
-            zone = named_rack(marked, (each.rack for each in view.brokers.values()))
+            zone = named_rack(marked, (broker.rack for broker in view.brokers.values()))
         zones: Mapping[str, Sequence[int]] = {}
         if zone or coordinated:
             zones = brokers_by_zone(view, listener, coordinated=coordinated)
@@ -195,7 +195,7 @@ class DescribeTopicPartitionsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Describes one page of partitions, ordered by topic name and partition."""
         view, cursor = self._services.view, call.body.cursor
-        named = {each.name for each in call.body.topics}
+        named = {topic.name for topic in call.body.topics}
         first_topic, first_index = (
             (cursor.topic_name, cursor.partition_index) if cursor else ("", 0)
         )
@@ -204,7 +204,7 @@ class DescribeTopicPartitionsHandler:
         limit = self._services.config.max_described_partitions
         room = max(1, min(call.body.response_partition_limit, limit))
         topics: list[dict[str, Any]] = []
-        for name in sorted(each for each in named or view.topics if each >= first_topic):
+        for name in sorted(name for name in named or view.topics if name >= first_topic):
             await call.pace.pause()
             if call.allows_topic is not None and not call.allows_topic(name):
                 continue
@@ -231,12 +231,12 @@ class DescribeTopicPartitionsHandler:
             page = tuple(map(ShownReplicas(self._services.view, topic, {}).of, page))
         partitions = [
             {
-                **_partition(self._services.view, each, listener),
+                **_partition(self._services.view, info, listener),
                 "error_code": ErrorCode.none,
                 "eligible_leader_replicas": (),
-                "last_known_elr": each.last_known_isr if each.leader == NO_LEADER else (),
+                "last_known_elr": info.last_known_isr if info.leader == NO_LEADER else (),
             }
-            for each in page
+            for info in page
         ]
         return _topic(topic, partitions)
 
@@ -269,7 +269,7 @@ class DescribeClusterHandler:
             "error_code": ErrorCode.none,
             "cluster_id": view.cluster_id or str(KafkaUuid.ZERO),
             "controller_id": _controller(
-                self._services, [each["broker_id"] for each in entries if not each["is_fenced"]]
+                self._services, [entry["broker_id"] for entry in entries if not entry["is_fenced"]]
             ),
             "brokers": entries,
         }
@@ -289,8 +289,10 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
 
 
 def _lists_leaders(brokers: Sequence[dict[str, Any]], topics: Sequence[dict[str, Any]]) -> bool:
-    listed = {NO_LEADER, *(each["node_id"] for each in brokers)}
-    return all(each["leader_id"] in listed for topic in topics for each in topic["partitions"])
+    listed = {NO_LEADER, *(broker["node_id"] for broker in brokers)}
+    return all(
+        partition["leader_id"] in listed for topic in topics for partition in topic["partitions"]
+    )
 
 
 def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
@@ -308,9 +310,11 @@ def _partition(view: ClusterView, partition: PartitionInfo, listener: str) -> di
     elif leader.endpoint(listener) is None:
         error = ErrorCode.listener_not_found
     offline = [
-        each
-        for each in partition.replicas
-        if each in partition.offline_replicas or each not in brokers or not brokers[each].alive
+        broker_id
+        for broker_id in partition.replicas
+        if broker_id in partition.offline_replicas
+        or broker_id not in brokers
+        or not brokers[broker_id].alive
     ]
     return {
         "error_code": error,

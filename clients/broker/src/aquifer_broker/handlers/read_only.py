@@ -39,7 +39,7 @@ def _produce(call: Call, text: str) -> Answer:
         "responses": [
             topic_response(
                 key_of(topic, call.version),
-                [refused(each.index, _CODE, text) for each in topic.partition_data],
+                [refused(partition.index, _CODE, text) for partition in topic.partition_data],
             )
             for topic in call.body.topic_data
         ]
@@ -49,17 +49,17 @@ def _produce(call: Call, text: str) -> Answer:
 def _each_topic(response_field: str) -> _Refusal:
     def refusal(call: Call, text: str) -> Answer:
         if (requested := getattr(call.body, "topics", None)) is not None:
-            failed = [failed_topic(each, _CODE) for each in requested]
+            failed = [failed_topic(topic, _CODE) for topic in requested]
         else:
-            failed = [Sparse(name=each, error_code=_CODE) for each in call.body.topic_names]
-        return Sparse({response_field: [Sparse(each, error_message=text) for each in failed]})
+            failed = [Sparse(name=name, error_code=_CODE) for name in call.body.topic_names]
+        return Sparse({response_field: [Sparse(topic, error_message=text) for topic in failed]})
 
     return refusal
 
 
 def _delete_records(call: Call, _: str) -> Answer:
     failure = failed_partitions(low_watermark=-1)
-    return Sparse(topics=[failure(each, _CODE) for each in call.body.topics])
+    return Sparse(topics=[failure(topic, _CODE) for topic in call.body.topics])
 
 
 def _add_partitions(call: Call, _: str) -> Answer:
@@ -67,7 +67,7 @@ def _add_partitions(call: Call, _: str) -> Answer:
         response_field="results_by_partition", error_field="partition_error_code"
     )
     topics = getattr(call.body, "v3_and_below_topics", ())
-    results = [failure(each, _CODE) for each in topics]
+    results = [failure(topic, _CODE) for topic in topics]
     return Sparse(error_code=_CODE, results_by_topic_v3_and_below=results)
 
 

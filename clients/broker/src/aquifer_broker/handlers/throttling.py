@@ -110,7 +110,7 @@ def _within_allowance(call: Call, usage: Usage) -> Call:
 
 def _record_bytes(answer: Mapping[str, Any]) -> int:
     return sum(
-        len(each.get("records") or b"")
+        len(partition.get("records") or b"")
         for topic in answer.get("responses", ())
-        for each in topic["partitions"]
+        for partition in topic["partitions"]
     )

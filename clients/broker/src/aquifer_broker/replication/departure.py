@@ -88,7 +88,7 @@ class Departure:
         while True:
             intents = await self._ask_others()
             staying = {
-                key for key, each in intents.items() if each in (Intent.RUNNING, Intent.WAITING)
+                key for key, intent in intents.items() if intent in (Intent.RUNNING, Intent.WAITING)
             }
             if not (endangered := self._endangered(staying)):
                 return
@@ -118,35 +118,37 @@ class Departure:
     def _endangered(self, staying: Collection[int]) -> list[Replica]:
         """Leaves out partitions without a spare replica, for which no wait would help."""
         return [
-            each
-            for each in self._partitions.replicas()
-            if self._settings.node_id in each.info.isr
-            and each.info.replication_factor > each.min_isr
-            and sum(member in staying for member in each.info.isr) < each.min_isr
+            replica
+            for replica in self._partitions.replicas()
+            if self._settings.node_id in replica.info.isr
+            and replica.info.replication_factor > replica.min_isr
+            and sum(member in staying for member in replica.info.isr) < replica.min_isr
         ]
 
     def _describe(self, endangered: list[Replica], staying: Collection[int]) -> dict[str, object]:
         awaited = {
             replica
-            for each in endangered
-            for replica in each.info.replicas
-            if replica not in each.info.isr or replica not in staying
+            for partition in endangered
+            for replica in partition.info.replicas
+            if replica not in partition.info.isr or replica not in staying
         }
         return {
             "partitions": len(endangered),
-            "examples": [str(each.topic_id_partition) for each in endangered[:_LOGGED_PARTITIONS]],
+            "examples": [
+                str(partition.topic_id_partition) for partition in endangered[:_LOGGED_PARTITIONS]
+            ],
             "awaited_brokers": sorted(awaited - {self._settings.node_id}),
         }
 
     async def _ask_others(self) -> dict[int, Intent | None]:
         """The intents of the live brokers that can hold replicas; None for one that does not answer."""
         others = [
-            each
-            for each in self._view.live_brokers()
-            if each.broker_id != self._settings.node_id and not each.is_stateless
+            broker
+            for broker in self._view.live_brokers()
+            if broker.broker_id != self._settings.node_id and not broker.is_stateless
         ]
         intents = await asyncio.gather(*map(self._ask, others))
-        return {each.broker_id: intent for each, intent in zip(others, intents, strict=True)}
+        return {broker.broker_id: intent for broker, intent in zip(others, intents, strict=True)}
 
     async def _ask(self, broker: BrokerInfo) -> Intent | None:
         if DEPARTURE_FEATURE not in broker.features:

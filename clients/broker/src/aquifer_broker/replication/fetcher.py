@@ -115,7 +115,7 @@ class ReplicaFetcher:
     @property
     def failed_partitions(self) -> int:
         """Partitions whose replication keeps failing."""
-        return sum(bool(each.last_error) for each in tuple(self._followed.values()))
+        return sum(bool(followed.last_error) for followed in tuple(self._followed.values()))
 
     def add(self, partition: Replica) -> None:
         """Starts following a partition in its current leader epoch."""
@@ -334,6 +334,6 @@ def _key(partition: Replica) -> SessionKey:
 
 def _topics(partitions: Mapping[int, object]) -> list[dict[str, object]]:
     return [
-        {"topic_id": KafkaUuid(number.to_bytes(16)), "partitions": each}
-        for number, each in partitions.items()
+        {"topic_id": KafkaUuid(number.to_bytes(16)), "partitions": positions}
+        for number, positions in partitions.items()
     ]

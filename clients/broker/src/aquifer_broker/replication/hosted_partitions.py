@@ -137,7 +137,7 @@ class HostedPartitions:
 
     def replicas(self) -> list[Replica]:
         """Those with a log on disk."""
-        return [each for each in self._hosted.values() if isinstance(each, Replica)]
+        return [hosted for hosted in self._hosted.values() if isinstance(hosted, Replica)]
 
     def get(self, topic: str, partition: int) -> Partition | None:
         """A partition with a replica or a copy here."""
@@ -198,24 +198,24 @@ class HostedPartitions:
         for name, numbers in topics:
             topic = self._view.topic(name)
             if topic is not None and opens_on_demand(topic):
-                named = [topic.id_of(each) for each in set(numbers) if topic.partition(each)]
+                named = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
                 wanted.update(named)
-                for each in named if is_coordinated(topic.configs) else ():
-                    self._demand(each)
+                for partition in named if is_coordinated(topic.configs) else ():
+                    self._demand(partition)
         behind = await self.catch_up_copies(wanted) if wanted else ()
-        return {(each.topic, each.partition) for each in behind}
+        return {(partition.topic, partition.partition) for partition in behind}
 
     async def start(self) -> None:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
         known = [
-            topic.id_of(each.partition)
+            topic.id_of(info.partition)
             for topic in self._view.topics.values()
-            for each in topic.partitions
-            if self._node_id in each.replicas and not opens_on_demand(topic)
+            for info in topic.partitions
+            if self._node_id in info.replicas and not opens_on_demand(topic)
         ]
         self._known_at_start = frozenset(known)
         await self._logs.delete_strays(
-            known, {each.topic_id for each in self._view.topics.values()}
+            known, {topic.topic_id for topic in self._view.topics.values()}
         )
         self._dirty.update(dict.fromkeys(self._view.topics))
         await self._apply()
@@ -299,10 +299,10 @@ class HostedPartitions:
 
     def _has_unreported_recovery(self) -> bool:
         return any(
-            self._is_recovering(each.info)
-            and each.log.checked_epoch == each.leader_epoch
-            and each.log.is_online
-            for each in self.replicas()
+            self._is_recovering(replica.info)
+            and replica.log.checked_epoch == replica.leader_epoch
+            and replica.log.is_online
+            for replica in self.replicas()
         )
 
     def _is_recovering(self, info: PartitionInfo) -> bool:
@@ -322,9 +322,9 @@ class HostedPartitions:
         self._settled.clear()
         self._deleted.extend(change.deleted_topics)
         for topic in change.deleted_topics:
-            for each in topic.partitions:
-                self._demanded.discard(topic.id_of(each.partition))
-                self._forget(topic.id_of(each.partition))
+            for info in topic.partitions:
+                self._demanded.discard(topic.id_of(info.partition))
+                self._forget(topic.id_of(info.partition))
         if change.defaults_changed:
             self._dirty.update(dict.fromkeys(self._view.topics))
         topics = change.topics
@@ -334,9 +334,9 @@ class HostedPartitions:
         # Open logs change roles at once; only work on the disk is left to the loop.
         for topic in topics:
             self._dirty[topic.name] = None
-            for each in topic.partitions:
-                if (hosted := self._hosted.get((topic.name, each.partition))) is not None:
-                    hosted.update(each)
+            for info in topic.partitions:
+                if (hosted := self._hosted.get((topic.name, info.partition))) is not None:
+                    hosted.update(info)
                     self._start_if_ready(hosted)
         if change.brokers_changed:
             for hosted in self.hosted():
@@ -397,8 +397,8 @@ class HostedPartitions:
         while self._deleted or self._dirty:
             if self._deleted:
                 topic = self._deleted[0]
-                for each in topic.partitions:
-                    await self._remove(topic.id_of(each.partition), deleted=True)
+                for info in topic.partitions:
+                    await self._remove(topic.id_of(info.partition), deleted=True)
                 self._deleted.pop(0)
                 # It may have been restored, and its logs opened, before their removal.
                 self._dirty[topic.name] = None
@@ -429,8 +429,8 @@ class HostedPartitions:
             if topic is not None and not is_replica_topic(topic.configs):
                 config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
                 self._logs.update_topic_config(name, config)
-                for each in topic.partitions:
-                    yield topic.id_of(each.partition), config
+                for info in topic.partitions:
+                    yield topic.id_of(info.partition), config
 
     async def _apply_partition(
         self, topic_id_partition: TopicIdPartition, config: LogConfig
@@ -529,9 +529,9 @@ class HostedPartitions:
     def _gaps_of(self, topic_id_partition: TopicIdPartition) -> Sequence[Gap]:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)
         return [
-            each
-            for each in (topic.gaps if topic else ())
-            if each.partition == topic_id_partition.partition
+            gap
+            for gap in (topic.gaps if topic else ())
+            if gap.partition == topic_id_partition.partition
         ]
 
     def _configs_of(self, topic_id_partition: TopicIdPartition) -> Mapping[str, str]:

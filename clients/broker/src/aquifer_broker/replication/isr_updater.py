@@ -38,7 +38,7 @@ class IsrUpdater:
         batch = dict(islice(self._pending.items(), _BATCH_SIZE))
         if not batch:
             return
-        results = await self._metadata.change_isrs([each.change for each in batch.values()])
+        results = await self._metadata.change_isrs([pending.change for pending in batch.values()])
         for (key, sent), result in zip(batch.items(), results, strict=True):
             if self._pending[key] is sent:
                 del self._pending[key]

@@ -101,7 +101,10 @@ class ReplicaManager:
 
     def under_min_isr_partitions(self) -> int:
         """Partitions led here that cannot commit records."""
-        return sum(each.is_leader and each.is_under_min_isr for each in self._partitions.replicas())
+        return sum(
+            replica.is_leader and replica.is_under_min_isr
+            for replica in self._partitions.replicas()
+        )
 
     def failed_partitions(self) -> int:
         """Followed partitions whose replication keeps failing."""

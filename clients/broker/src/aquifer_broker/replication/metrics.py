@@ -24,7 +24,7 @@ _OBSERVED: Final[list[_Observed]] = []
 
 def _gauge(metric: semconv.Metric, value: Callable[[_Observed], int]) -> None:
     _METER.create_observable_gauge(
-        callbacks=[lambda _: [Observation(value(each)) for each in tuple(_OBSERVED)]],
+        callbacks=[lambda _: [Observation(value(source)) for source in tuple(_OBSERVED)]],
         **metric.arguments,
     )
 
@@ -32,9 +32,9 @@ def _gauge(metric: semconv.Metric, value: Callable[[_Observed], int]) -> None:
 _BYTES: Final = _METER.create_counter(**semconv.REPLICATION_BYTES.arguments)
 _EXPANDS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_EXPANDS.arguments)
 _SHRINKS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_SHRINKS.arguments)
-_gauge(semconv.REPLICATION_MAX_LAG, lambda each: each.max_lag())
-_gauge(semconv.REPLICATION_UNDER_MIN_ISR, lambda each: each.under_min_isr_partitions())
-_gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda each: each.failed_partitions())
+_gauge(semconv.REPLICATION_MAX_LAG, lambda source: source.max_lag())
+_gauge(semconv.REPLICATION_UNDER_MIN_ISR, lambda source: source.under_min_isr_partitions())
+_gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda source: source.failed_partitions())
 
 
 @contextmanager

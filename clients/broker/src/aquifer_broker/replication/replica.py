@@ -116,7 +116,9 @@ class Replica(Partition):
         """
         isr = self.maximal_isr
         return self.is_leader and all(
-            each.log_end_offset >= 0 for broker, each in self._followers.items() if broker in isr
+            follower.log_end_offset >= 0
+            for broker, follower in self._followers.items()
+            if broker in isr
         )
 
     @property
@@ -381,6 +383,8 @@ class Replica(Partition):
         if bound <= self._lowest_pending:
             return
         self._lowest_pending = bound
-        for callback in [each for each, offset in self._pending_acks.items() if offset < bound]:
+        for callback in [
+            callback for callback, offset in self._pending_acks.items() if offset < bound
+        ]:
             if self._pending_acks.pop(callback, None) is not None:
                 callback(outcome)

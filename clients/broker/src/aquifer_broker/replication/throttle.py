@@ -76,7 +76,7 @@ class ReplicationThrottle:
 
 @lru_cache(maxsize=1024)
 def _replicas(listed: str) -> frozenset[tuple[int, int]]:
-    pairs = (each.strip().partition(":") for each in listed.split(","))
+    pairs = (pair.strip().partition(":") for pair in listed.split(","))
     return frozenset(
         (int(partition), int(broker))
         for partition, _, broker in pairs

@@ -79,12 +79,14 @@ class Transactions:
     @property
     def has_log(self) -> bool:
         """Whether the metadata service stores transactions. An older one drops the features of a registration."""
-        return any(TRANSACTIONS_FEATURE in each.features for each in self._view.brokers.values())
+        return any(
+            TRANSACTIONS_FEATURE in broker.features for broker in self._view.brokers.values()
+        )
 
     @property
     def is_cluster_upgraded(self) -> bool:
         """Whether every live broker serves transactions."""
-        return all(TRANSACTIONS_FEATURE in each.features for each in self._view.live_brokers())
+        return all(TRANSACTIONS_FEATURE in broker.features for broker in self._view.live_brokers())
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:

@@ -53,7 +53,9 @@ class CoordinatedMarkers:
         self, request: MarkerRequest, partitions: Collection[TopicIdPartition]
     ) -> dict[TopicIdPartition, MarkerResult]:
         """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
-        keys = {log_key(each.topic_id, each.partition): each for each in partitions}
+        keys = {
+            log_key(partition.topic_id, partition.partition): partition for partition in partitions
+        }
         try:
             kept = await self._journal().store.logs(ONLY_SHARD, keys)
         except AquiferError as error:
@@ -61,7 +63,7 @@ class CoordinatedMarkers:
                 return {}
             logger.warning("deleted_logs_not_listed", error=str(error))
             return dict.fromkeys(partitions, MarkerResult(ErrorCode.coordinator_not_available))
-        return await self.end(request, {keys[each.key]: each.key for each in kept})
+        return await self.end(request, {keys[log.key]: log.key for log in kept})
 
     async def end(self, request: MarkerRequest, logs: Mapping[K, LogKey]) -> dict[K, MarkerResult]:
         """Makes one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later."""
@@ -74,8 +76,8 @@ class CoordinatedMarkers:
             for start in range(0, len(names), most):
                 part = names[start : start + most]
                 ordered = await self._journal().end_transaction([logs[name] for name in part], end)
-                for name, each in zip(part, ordered, strict=True):
-                    results[name] = MarkerResult(ErrorCode(each.error_code))
+                for name, result in zip(part, ordered, strict=True):
+                    results[name] = MarkerResult(ErrorCode(result.error_code))
         except AquiferError as error:
             logger.warning("markers_not_ordered", producer_id=end.producer_id, error=str(error))
         return results

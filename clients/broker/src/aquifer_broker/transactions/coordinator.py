@@ -154,8 +154,10 @@ class TransactionCoordinator:
                 key, lambda current, _: transitions.owned_by(current, producer)
             )
         return {
-            each: ErrorCode.none if each in state.partitions else ErrorCode.transaction_abortable
-            for each in partitions
+            partition: ErrorCode.none
+            if partition in state.partitions
+            else ErrorCode.transaction_abortable
+            for partition in partitions
         }
 
     async def end(
@@ -183,15 +185,15 @@ class TransactionCoordinator:
         """The states of all ids that this broker coordinates, without their partitions."""
         with coordinator_errors():
             return [
-                replace(self._latest(each), partitions=frozenset(), last_ended=b"")
-                async for each in self._scan(unfinished_only=False)
+                replace(self._latest(state), partitions=frozenset(), last_ended=b"")
+                async for state in self._scan(unfinished_only=False)
             ]
 
     async def sweep(self) -> None:
         """Aborts overdue transactions, takes prepared ones over, and stores completions."""
         unfinished = [
-            replace(each, partitions=frozenset(), last_ended=b"")
-            async for each in self._scan(unfinished_only=True)
+            replace(state, partitions=frozenset(), last_ended=b"")
+            async for state in self._scan(unfinished_only=True)
         ]
         self._timeouts.track(unfinished)
         for stored in unfinished:
@@ -334,17 +336,17 @@ class TransactionCoordinator:
 
     async def _scan(self, *, unfinished_only: bool) -> AsyncIterator[Transaction]:
         async for page in self._log.scan(unfinished_only=unfinished_only):
-            for each in page:
-                if not self._placement.refusal(each.transactional_id):
-                    yield each
+            for state in page:
+                if not self._placement.refusal(state.transactional_id):
+                    yield state
 
     async def _spare_id(self, current: Transaction | None) -> int:
         return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
 
     def _is_any_draining(self, partitions: Collection[TopicIdPartition]) -> bool:
-        topics = map(self._view.topic_by_id, {each.topic_id for each in partitions})
-        conversions = (conversion_of(each.configs) for each in topics if each)
-        return any(each and each.refuses_transactions for each in conversions)
+        topics = map(self._view.topic_by_id, {partition.topic_id for partition in partitions})
+        conversions = (conversion_of(topic.configs) for topic in topics if topic)
+        return any(conversion and conversion.refuses_transactions for conversion in conversions)
 
     def _latest(self, stored: Transaction) -> Transaction:
         cached = self._cache.get(stored.transactional_id)
@@ -357,7 +359,7 @@ class TransactionCoordinator:
             raise TransactionError(refusal)
 
     def _forget_moved(self, moved: Moved) -> None:
-        for key in [each for each in self._cache if moved(each)]:
+        for key in [key for key in self._cache if moved(key)]:
             del self._cache[key]
 
 

@@ -99,11 +99,11 @@ class CoordinatorClient:
         if response.error_code:
             raise TransactionError(ErrorCode.coordinator_not_available)
         codes = {
-            (topic.name, each.partition_index): each.partition_error_code
+            (topic.name, partition.partition_index): partition.partition_error_code
             for topic in response.results_by_transaction[0].topic_results
-            for each in topic.results_by_partition
+            for partition in topic.results_by_partition
         }
-        return {each: codes[each.topic, each.partition] for each in partitions}
+        return {partition: codes[partition.topic, partition.partition] for partition in partitions}
 
     def _coordinator_of(self, key: str) -> int:
         broker = self._placement.coordinator(key)

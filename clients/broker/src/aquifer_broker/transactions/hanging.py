@@ -58,19 +58,19 @@ class HangingTransactions:
         async with self._lock:
             await self._check()
             meant = list(filter(is_meant, self.found))
-            for each in meant:
-                await self._end(each, commit=commit)
-                self.found.discard(each)
-        return [each.partition for each in meant]
+            for transaction in meant:
+                await self._end(transaction, commit=commit)
+                self.found.discard(transaction)
+        return [transaction.partition for transaction in meant]
 
-    async def _end(self, each: OpenTransaction, *, commit: bool) -> None:
-        name = each.partition.topic, each.partition.partition
+    async def _end(self, transaction: OpenTransaction, *, commit: bool) -> None:
+        name = transaction.partition.topic, transaction.partition.partition
         hosted = self._partitions.get(*name)
-        entry = hosted and hosted.log.producer(each.producer_id)
-        if entry and entry.txn_first_offset == each.start_offset:
+        entry = hosted and hosted.log.producer(transaction.producer_id)
+        if entry and entry.txn_first_offset == transaction.start_offset:
             # These epochs fence no writer.
             producer, epoch = (
-                ProducerIdentity(each.producer_id, entry.epoch),
+                ProducerIdentity(transaction.producer_id, entry.epoch),
                 max(entry.coordinator_epoch, 0),
             )
             codes = await self._markers.write(
@@ -78,36 +78,39 @@ class HangingTransactions:
             )
             if codes[name]:
                 raise UnavailableError(
-                    f"the marker for {each.partition} was not written: {codes[name].name.upper()}"
+                    f"the marker for {transaction.partition} was not written: {codes[name].name.upper()}"
                 )
 
     async def _check(self) -> None:
-        for each, partition in self._open().items():
-            await self._restore(partition, each, None)
+        for transaction, partition in self._open().items():
+            await self._restore(partition, transaction, None)
         now_open = self._open()
         suspects = {
-            each: partition
-            for each, partition in now_open.items()
-            if each in self._previously_open or each.start_offset < partition.epoch_start_offset
+            transaction: partition
+            for transaction, partition in now_open.items()
+            if transaction in self._previously_open
+            or transaction.start_offset < partition.epoch_start_offset
         }
         self._previously_open = set(now_open)
         abandoned = await self._abandoned(suspects)
         if new := abandoned - self.found:
-            abandoned -= await self._restore_recorded({each: suspects[each] for each in new})
+            abandoned -= await self._restore_recorded(
+                {transaction: suspects[transaction] for transaction in new}
+            )
         abandoned -= await self._behind(abandoned - self.found)
         abandoned.intersection_update(self._open())
-        for each in abandoned - self.found:
-            entry = suspects[each].log.producer(each.producer_id)
+        for transaction in abandoned - self.found:
+            entry = suspects[transaction].log.producer(transaction.producer_id)
             if entry is not None and entry.txn_committed is not None:
                 # Only now does a copy know that the journal lacks the marker.
-                await self._end(each, commit=entry.txn_committed)
-                abandoned.remove(each)
+                await self._end(transaction, commit=entry.txn_committed)
+                abandoned.remove(transaction)
                 continue
             logger.error(
                 "hanging_transaction",
-                partition=str(each.partition),
-                producer_id=each.producer_id,
-                remedy=abort_command(suspects[each].log, each.start_offset),
+                partition=str(transaction.partition),
+                producer_id=transaction.producer_id,
+                remedy=abort_command(suspects[transaction].log, transaction.start_offset),
             )
         self.found = abandoned
 
@@ -116,45 +119,50 @@ class HangingTransactions:
     ) -> set[OpenTransaction]:
         """Those that are not the unfinished transaction of any id."""
         abandoned = set(suspects)
-        async for state, each in self._states(suspects, unfinished_only=True):
+        async for state, transaction in self._states(suspects, unfinished_only=True):
             fate = fate_of(
-                suspects[each].log,
-                each.producer_id,
+                suspects[transaction].log,
+                transaction.producer_id,
                 current_epoch=state.batch_epoch,
-                last=LastEnded(state.last_ended).get(each.partition),
+                last=LastEnded(state.last_ended).get(transaction.partition),
             )
-            if each.partition in state.partitions and fate is Fate.CURRENT:
-                abandoned.discard(each)
+            if transaction.partition in state.partitions and fate is Fate.CURRENT:
+                abandoned.discard(transaction)
         return abandoned
 
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
         """Those in copies that cannot catch up with their journal, which may have the marker."""
-        names = {each: (each.partition.topic, each.partition.partition) for each in transactions}
+        names = {
+            transaction: (transaction.partition.topic, transaction.partition.partition)
+            for transaction in transactions
+        }
         behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
-        return {each for each, name in names.items() if name in behind}
+        return {transaction for transaction, name in names.items() if name in behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
         """Ends those whose outcome a coordinator has recorded, and returns them."""
         known: set[OpenTransaction] = set()
-        async for state, each in self._states(abandoned, unfinished_only=False):
-            last = LastEnded(state.last_ended).get(each.partition)
-            if each.partition in state.partitions and (decision := state.recovered_decision):
-                last = decided_by(decision, abandoned[each].log, last)
-            if await self._restore(abandoned[each], each, last):
-                known.add(each)
+        async for state, transaction in self._states(abandoned, unfinished_only=False):
+            last = LastEnded(state.last_ended).get(transaction.partition)
+            if transaction.partition in state.partitions and (decision := state.recovered_decision):
+                last = decided_by(decision, abandoned[transaction].log, last)
+            if await self._restore(abandoned[transaction], transaction, last):
+                known.add(transaction)
         return known
 
     async def _restore(
-        self, partition: Partition, each: OpenTransaction, last: Ended | None
+        self, partition: Partition, transaction: OpenTransaction, last: Ended | None
     ) -> bool:
         """Returns whether the outcome is known. The next check repeats a failed append."""
         try:
-            return await self._markers.restore(partition, each.producer_id, last)
+            return await self._markers.restore(partition, transaction.producer_id, last)
         except AquiferError as error:
             logger.warning(
-                "transaction_marker_not_restored", partition=str(each.partition), error=str(error)
+                "transaction_marker_not_restored",
+                partition=str(transaction.partition),
+                error=str(error),
             )
             return True
 
@@ -163,26 +171,28 @@ class HangingTransactions:
     ) -> AsyncIterator[tuple[Transaction, OpenTransaction]]:
         """Pairs open transactions with the stored state of their producers."""
         by_producer: dict[int, list[OpenTransaction]] = {}
-        for each in transactions:
-            by_producer.setdefault(each.producer_id, []).append(each)
+        for transaction in transactions:
+            by_producer.setdefault(transaction.producer_id, []).append(transaction)
         if not by_producer:
             return
         async for page in self._log.scan(unfinished_only=unfinished_only):
             for state in page:
                 identities = state.producer, state.marker_producer, state.previous_producer
                 for producer_id in {identity.producer_id for identity in identities}:
-                    for each in by_producer.get(producer_id, ()):
-                        yield state, each
+                    for transaction in by_producer.get(producer_id, ()):
+                        yield state, transaction
 
     def _open(self) -> dict[OpenTransaction, Partition]:
         return {
             OpenTransaction(
-                partition.topic_id_partition, each.producer_id, each.current_txn_start_offset
+                partition.topic_id_partition,
+                producer.producer_id,
+                producer.current_txn_start_offset,
             ): partition
             for partition in self._partitions.hosted()
             if is_held_back(partition)
-            for each in partition.log.active_producers()
-            if each.current_txn_start_offset >= 0
+            for producer in partition.log.active_producers()
+            if producer.current_txn_start_offset >= 0
         }
 
 

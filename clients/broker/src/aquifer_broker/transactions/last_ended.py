@@ -49,8 +49,8 @@ class LastEnded:
     def encode_with(self, ended: Mapping[TopicIdPartition, Ended]) -> bytes:
         """The record after another transaction. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago."""
         newest = {
-            (key := _key(partition)): (key, *each.position, _OUTCOMES.index(each.committed))
-            for partition, each in ended.items()
+            (key := _key(partition)): (key, *last.position, _OUTCOMES.index(last.committed))
+            for partition, last in ended.items()
         }
         older = [entry for key, entry in self._entries.items() if key not in newest]
         kept = [*newest.values(), *older][: max(MAX_PARTITIONS, len(newest))]

@@ -269,16 +269,16 @@ class MarkerSender:
         """
         by_leader: dict[int, list[TopicIdPartition]] = {}
         deleted = []
-        for each in partitions:
-            topic = self._view.topic_by_id(each.topic_id)
-            info = topic.partition(each.partition) if topic else None
+        for partition in partitions:
+            topic = self._view.topic_by_id(partition.topic_id)
+            info = topic.partition(partition.partition) if topic else None
             is_deleted = info is None and self._view.version >= state.cluster_version
             if topic and info and self._local.coordinated and is_coordinated(topic.configs):
-                by_leader.setdefault(self._node_id, []).append(each)
+                by_leader.setdefault(self._node_id, []).append(partition)
             elif is_deleted:
-                deleted.append(each)
+                deleted.append(partition)
             else:
-                by_leader.setdefault(info.leader if info else NO_LEADER, []).append(each)
+                by_leader.setdefault(info.leader if info else NO_LEADER, []).append(partition)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)
         responses = await asyncio.gather(
@@ -286,16 +286,18 @@ class MarkerSender:
         )
         ended: dict[TopicIdPartition, Ended] = {}
         for led, results in zip(by_leader.values(), responses, strict=True):
-            for each in led:
-                result = results.get((each.topic, each.partition), _NO_RESPONSE)
+            for partition in led:
+                result = results.get((partition.topic, partition.partition), _NO_RESPONSE)
                 if result.code not in _FINAL:
-                    failed[each] = result.code
+                    failed[partition] = result.code
                 elif result.ended is not None:
-                    ended[each] = result.ended
+                    ended[partition] = result.ended
         if deleted and self._local.coordinated:
             kept = await self._local.coordinated.end_in_deleted(_request(state, {}), deleted)
             failed |= {
-                each: result.code for each, result in kept.items() if result.code not in _FINAL
+                partition: result.code
+                for partition, result in kept.items()
+                if result.code not in _FINAL
             }
         return failed, ended
 
@@ -307,7 +309,11 @@ class MarkerSender:
         partitions: list[TopicIdPartition],
     ) -> dict[PartitionName, MarkerResult]:
         request = _request(
-            state, {(each.topic, each.partition): last_ended.get(each) for each in partitions}
+            state,
+            {
+                (partition.topic, partition.partition): last_ended.get(partition)
+                for partition in partitions
+            },
         )
         if leader == self._node_id:
             return await self._local.end(request)
@@ -340,9 +346,9 @@ class MarkerSender:
             leader, ApiKey.WRITE_TXN_MARKERS, 1, {"markers": [marker]}
         )
         return {
-            (topic.name, each.partition_index): MarkerResult(each.error_code)
+            (topic.name, partition.partition_index): MarkerResult(partition.error_code)
             for topic in response.markers[0].topics
-            for each in topic.partitions
+            for partition in topic.partitions
         }
 
 

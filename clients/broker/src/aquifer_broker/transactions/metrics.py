@@ -20,7 +20,7 @@ _DECISIONS: Final = {
     )
 }
 _METER.create_observable_gauge(
-    callbacks=[lambda _: [Observation(len(each.found)) for each in tuple(_OBSERVED)]],
+    callbacks=[lambda _: [Observation(len(hanging.found)) for hanging in tuple(_OBSERVED)]],
     **semconv.TRANSACTIONS_HANGING.arguments,
 )
 

@@ -40,7 +40,7 @@ class TransactionalOffsets:
             if add:
                 await self._coordinators.add_offsets(key, producer, group_id)
             async with self._groups.writing(
-                group_id, [(each.topic, each.partition) for each in offsets]
+                group_id, [(offset.topic, offset.partition) for offset in offsets]
             ):
                 coordination = self._groups.coordination(group_id)
                 if error := self._groups.check_transactional_commit(group_id, *member):

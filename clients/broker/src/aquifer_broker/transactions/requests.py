@@ -49,6 +49,8 @@ class PeerPool:
 def by_topic(partitions: Iterable[TopicIdPartition]) -> list[tuple[str, list[int]]]:
     """Partition numbers by topic name, sorted."""
     topics: dict[str, list[int]] = {}
-    for topic, index in sorted({(each.topic, each.partition) for each in partitions}):
+    for topic, index in sorted(
+        {(partition.topic, partition.partition) for partition in partitions}
+    ):
         topics.setdefault(topic, []).append(index)
     return list(topics.items())

@@ -81,7 +81,9 @@ def add(
     """
     extended = current.partitions.union(partitions)
     if len(extended) > len(current.partitions):
-        TRANSACTION_PARTITIONS.check(sum(_PARTITION_BYTES + len(each.topic) for each in extended))
+        TRANSACTION_PARTITIONS.check(
+            sum(_PARTITION_BYTES + len(partition.topic) for partition in extended)
+        )
     return replace(
         current,
         phase=Phase.ONGOING,

@@ -192,39 +192,41 @@ class CoordinatorCommitter:
 
     def _next_request(self) -> tuple[list[_Pending], dict[int, str]]:
         """The batches that are due, with their transactional ids by producer id."""
-        for each in [each for each in self._pending.values() if each.added is not None]:
-            if each.added is not None and each.added.done():
-                failure, each.added = each.added.result(), None
+        for pending in [pending for pending in self._pending.values() if pending.added is not None]:
+            if pending.added is not None and pending.added.done():
+                failure, pending.added = pending.added.result(), None
                 if failure is not None:
-                    self._complete(each, failure)
+                    self._complete(pending, failure)
         now_s = self._loop.time()
         due: list[_Pending] = []
         ids: dict[int, str] = {}
-        for each in self._pending.values():
-            if each.added is not None or each.due_s > now_s:
+        for pending in self._pending.values():
+            if pending.added is not None or pending.due_s > now_s:
                 continue
             # A client that claims another's producer id must not share its verification.
-            key = each.transactional_id
-            if key is None or ids.setdefault(each.producer_id, key) == key:
-                due.append(each)
+            key = pending.transactional_id
+            if key is None or ids.setdefault(pending.producer_id, key) == key:
+                due.append(pending)
             if len(due) == COORDINATOR_REQUEST.most or len(ids) == _MAX_TRANSACTIONAL_IDS:
                 break
         return due, ids
 
     async def _send_traced(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
         telemetry.COMMIT_REQUESTS.add(1)
-        with telemetry.commit_span(each.span for each in due) as span:
+        with telemetry.commit_span(pending.span for pending in due) as span:
             await self._send(due, ids)
             if self._failing_since_s < inf:
                 span.set_status(trace.StatusCode.ERROR, self._failure)
 
     async def _send(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
         now_s, commits = self._loop.time(), []
-        for each in due:
-            if each.timer is not None and not each.is_in_doubt:
-                each.stop_timer()
-            is_last_try = each.last_try_s <= now_s
-            commits.append(each.commit._replace(is_last_try=True) if is_last_try else each.commit)
+        for pending in due:
+            if pending.timer is not None and not pending.is_in_doubt:
+                pending.stop_timer()
+            is_last_try = pending.last_try_s <= now_s
+            commits.append(
+                pending.commit._replace(is_last_try=True) if is_last_try else pending.commit
+            )
         try:
             results = await self._client.commit(commits, ids)
         except AquiferError as error:
@@ -233,27 +235,27 @@ class CoordinatorCommitter:
         self._failing_since_s = inf
         produced_bytes: defaultdict[str, int] = defaultdict(int)
         has_unverified = bool(self._unverified)
-        for each, result in zip(due, results, strict=True):
+        for pending, result in zip(due, results, strict=True):
             code, base_offset, time_ms, log_start_offset = result
             if not code:
-                produced_bytes[each.topic] += each.stored.size_bytes
-                self._on_committed(each.commit.key, base_offset + each.header[6] + 1)
+                produced_bytes[pending.topic] += pending.stored.size_bytes
+                self._on_committed(pending.commit.key, base_offset + pending.header[6] + 1)
                 if has_unverified:
-                    self._unverified.pop(each.producer, None)
+                    self._unverified.pop(pending.producer, None)
                 self._complete(
-                    each, CommitResult(_OK, None, base_offset, time_ms, log_start_offset)
+                    pending, CommitResult(_OK, None, base_offset, time_ms, log_start_offset)
                 )
             elif code == Code.EARLY:
-                each.stop_timer()
-                each.is_in_doubt = False
-                each.due_s = self._loop.time() + _RESEND_S
-                each.last_try_s = min(each.last_try_s, self._loop.time() + _GAP_WAIT_S)
+                pending.stop_timer()
+                pending.is_in_doubt = False
+                pending.due_s = self._loop.time() + _RESEND_S
+                pending.last_try_s = min(pending.last_try_s, self._loop.time() + _GAP_WAIT_S)
             else:
                 if code == Code.TRANSACTION_ABORTABLE:
-                    lowest = self._unverified.get(each.producer, each.sequence)
-                    self._unverified[each.producer] = min(lowest, each.sequence)
+                    lowest = self._unverified.get(pending.producer, pending.sequence)
+                    self._unverified[pending.producer] = min(lowest, pending.sequence)
                     has_unverified = True
-                self._complete(each, _refusal(each, result))
+                self._complete(pending, _refusal(pending, result))
         for topic, size_bytes in produced_bytes.items():
             produced(topic, size_bytes)
 
@@ -263,12 +265,12 @@ class CoordinatorCommitter:
             return
         logger.warning("commit_failed", error=self._failure)
         self._failing_since_s = sent_s
-        for each in sent:
-            each.is_in_doubt = True
-        for each in self._pending.values():
+        for pending in sent:
+            pending.is_in_doubt = True
+        for pending in self._pending.values():
             # A predecessor at another broker is held up as well.
-            each.last_try_s = inf
-            self._start_timer(each)
+            pending.last_try_s = inf
+            self._start_timer(pending)
 
     def _start_timer(self, pending: _Pending) -> None:
         if pending.timer is None:

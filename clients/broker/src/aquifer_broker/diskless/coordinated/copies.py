@@ -82,7 +82,9 @@ class Copies:
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
         """Waits until copies have all that the journal had at the call (J3). Returns the partitions that do not."""
-        keys = {log_key(each.topic_id, each.partition): each for each in partitions}
+        keys = {
+            log_key(partition.topic_id, partition.partition): partition for partition in partitions
+        }
         checks: dict[LogKey, Callable[[], bool]] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
@@ -96,7 +98,9 @@ class Copies:
                         self._tell(key)
                 for check in checks.values():
                     await self._progress.wait_until(check)
-        return {each for key, each in keys.items() if key not in checks or not checks[key]()}
+        return {
+            partition for key, partition in keys.items() if key not in checks or not checks[key]()
+        }
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
         """Call before a producer is told of its batch, whose entry may reach the copy later."""
@@ -110,19 +114,19 @@ class Copies:
 
     async def await_acknowledged(self) -> None:
         """See `Journal`."""
-        ends = {each: each.log.acknowledged_end for each in self._behind - self._paused}
+        ends = {followed: followed.log.acknowledged_end for followed in self._behind - self._paused}
         try:
             async with asyncio.timeout(_ACKNOWLEDGED_S):
                 await self._progress.wait_until(
                     lambda: all(
-                        each.log.high_watermark >= end or each.is_closed
-                        for each, end in ends.items()
+                        followed.log.high_watermark >= end or followed.is_closed
+                        for followed, end in ends.items()
                     )
                 )
         except TimeoutError:
             # Updates have stopped, and later fetches get what the copies have.
-            for each in ends:
-                each.log.acknowledged_end = 0
+            for followed in ends:
+                followed.log.acknowledged_end = 0
             self._behind -= ends.keys()
 
     async def await_mirror(self, copy: Copy) -> None:
@@ -211,7 +215,9 @@ class Copies:
             return
         await self._apply_all(await self._session.updates())
         self._behind = {
-            each for each in self._behind if each.log.acknowledged_end > each.log.log_end_offset
+            followed
+            for followed in self._behind
+            if followed.log.acknowledged_end > followed.log.log_end_offset
         }
         self._progress.wake()
         self._follower.wake()

@@ -147,7 +147,7 @@ class Copy:
         offset = log.log_end_offset - self._is_doubted
         entries = list(
             dropwhile(
-                lambda each: batch_of(each).last_offset < offset, split_entries(update.entries)
+                lambda entry: batch_of(entry).last_offset < offset, split_entries(update.entries)
             )
         )
         if not entries or offset_of(entries[0]) > offset:

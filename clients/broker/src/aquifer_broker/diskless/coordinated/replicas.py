@@ -50,11 +50,11 @@ class ShownReplicas:
             leader = zone_broker(self._name, info, self._own)
             info, listed = replace(info, leader=leader, offline_replicas=()), [leader]
         else:
-            others = (zone_broker(self._name, info, each) for each in self._zones.values())
+            others = (zone_broker(self._name, info, brokers) for brokers in self._zones.values())
             listed = [*dict.fromkeys((info.leader, *sorted(others)))]
         replicas = (*dict.fromkeys((*listed, *self._spare)),)[: max(len(listed), self._least)]
         return replace(info, replicas=replicas, isr=replicas)
 
 
 def _serving_ids(view: ClusterView) -> list[int]:
-    return sorted(each.broker_id for each in serving(view.brokers.values(), coordinated=True))
+    return sorted(broker.broker_id for broker in serving(view.brokers.values(), coordinated=True))

@@ -39,7 +39,9 @@ class EntryReader:
                     found, offset = [], updates[0].bounds.released_offset
                     continue
                 entries = split_entries(updates[0].entries if updates else b"")
-                if not (more := [*takewhile(lambda each: offset_of(each) < offsets.stop, entries)]):
+                if not (
+                    more := [*takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)]
+                ):
                     raise UnavailableError(
                         f"the batch coordinator has not sent offset {offset} of {log_name(key)};"
                         " check it and PostgreSQL"

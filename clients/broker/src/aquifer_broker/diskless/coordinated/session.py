@@ -69,7 +69,7 @@ class FollowSession:
             else:
                 positions.append(position)
         # A request that expects an answer at once is never cancelled, so constant changes cannot starve it.
-        is_urgent = opens or self.has_news or any(each.version < 0 for each in positions)
+        is_urgent = opens or self.has_news or any(position.version < 0 for position in positions)
         self.requests += 1
         try:
             with suppress(TimeoutError):

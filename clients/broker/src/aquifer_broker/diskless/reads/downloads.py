@@ -86,7 +86,7 @@ class WalDownloads:
 
     def retain(self, oldest_epoch: int) -> None:
         """Stops expecting the files of earlier epochs."""
-        for file in [each for each in self._expected if each.epoch < oldest_epoch]:
+        for file in [file for file in self._expected if file.epoch < oldest_epoch]:
             del self._expected[file]
 
     def failure_of(self, stored: Coordinates) -> Failure | None:
@@ -133,9 +133,11 @@ class WalDownloads:
             download.has_begun, results = True, download.results
             for stored in results:
                 results[stored] = await self._cache.load(stored) if previous else None
-            wanted = sorted(each for each, data in results.items() if not _is_batch(data, each))
+            wanted = sorted(
+                stored for stored, data in results.items() if not _is_batch(data, stored)
+            )
             get = partial(self._get, file, download)
-            await asyncio.gather(*(get(*each) for each in self._grouped(file, wanted)))
+            await asyncio.gather(*(get(*group) for group in self._grouped(file, wanted)))
         finally:
             if self._latest.get(file) is download:
                 del self._latest[file]
@@ -144,7 +146,9 @@ class WalDownloads:
         self, file: WalFileId, wanted: Sequence[Coordinates]
     ) -> list[tuple[range, list[Coordinates]]]:
         """Ranges to read, each with the batches that wait for it."""
-        parts = [(each.position, each.position + each.size_bytes, [each]) for each in wanted]
+        parts = [
+            (stored.position, stored.position + stored.size_bytes, [stored]) for stored in wanted
+        ]
         if (expected := self._expected.pop(file, None)) is not None:
             size_bytes = expected.end - expected.start
             is_dense = size_bytes <= _MAX_SPARSENESS * (expected.wanted_bytes + _MAX_GAP_BYTES)
@@ -166,13 +170,15 @@ class WalDownloads:
     ) -> None:
         try:
             data = await self._read(file, where, download.cause)
-            found = [data[each.position - where.start :][: each.size_bytes] for each in wanted]
+            found = [
+                data[stored.position - where.start :][: stored.size_bytes] for stored in wanted
+            ]
             _verify(file, where, data, zip(found, wanted, strict=True))
         except (AquiferError, TimeoutError) as error:
             if isinstance(error, CorruptDataError) and wanted and wanted[0].size_bytes < len(where):
                 # Damage to one partition's range must not fail its neighbours.
                 alone = [(range(e.position, e.position + e.size_bytes), [e]) for e in wanted]
-                await asyncio.gather(*(self._get(file, download, *each) for each in alone))
+                await asyncio.gather(*(self._get(file, download, *group) for group in alone))
             else:
                 self._fail(download, wanted, error)
             return
@@ -195,8 +201,8 @@ class WalDownloads:
         asyncio.get_running_loop().call_later(RETRY_S, self._forget_failures, wanted)
 
     def _forget_failures(self, wanted: Sequence[Coordinates]) -> None:
-        for each in wanted:
-            self._failures.pop(each, None)
+        for stored in wanted:
+            self._failures.pop(stored, None)
 
 
 def _is_batch(data: Buffer | Failure | None, stored: Coordinates) -> bool:
@@ -215,5 +221,5 @@ def _verify(
     end = 0
     for header, start, end in iter_headers(data):
         check_crc(data[start:end], header)
-    if end != len(where) or not all(_is_batch(*each) for each in wanted):
+    if end != len(where) or not all(_is_batch(*pair) for pair in wanted):
         raise CorruptRecordError(f"WAL file {file} has a different batch at position {where.start}")

@@ -64,7 +64,9 @@ class Materialiser:
 
     def prepare(self, segment: WalBatches, batches: range) -> Missing | None:
         has, downloads = self._shared.cache.has, self._shared.downloads
-        missing = next((each for each in segment.stored(batches) if not has(*each[1][:3])), None)
+        missing = next(
+            (numbered for numbered in segment.stored(batches) if not has(*numbered[1][:3])), None
+        )
         if missing is None:
             return None
         number, stored = missing
@@ -112,8 +114,8 @@ class Materialiser:
             has_left = isinstance(report, NotLeaderError)
             raise (NotLeaderError if has_left else RemoteStorageUnavailableError)(str(report))
         requested = self._request(segment, batches)
-        await asyncio.wait({each.task for each in requested.values()})
-        results = {stored: each.results[stored] for stored, each in requested.items()}
+        await asyncio.wait({download.task for download in requested.values()})
+        results = {stored: download.results[stored] for stored, download in requested.items()}
         if not isinstance(result := results[first], Buffer):
             await self._report(
                 segment, batches.start, result or UnavailableError("the broker is stopping")
@@ -156,8 +158,8 @@ class Materialiser:
     def _note_loss(self, segment: WalBatches, number: int, cause: str) -> None:
         """An accepted loss takes effect only now, so that a file that was put back is still read."""
         log, last_offset = self._log, segment.offsets[number + 1] - 1
-        lost = [each.offsets for each in log.losses.gaps() if each.accepted]
-        if any(last_offset in each for each in lost):
+        lost = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
+        if any(last_offset in offsets for offsets in lost):
             log.diskless.give_up(segment, lost)
         else:
             log.losses.note_unreadable(last_offset, cause)

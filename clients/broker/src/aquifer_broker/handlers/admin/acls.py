@@ -57,15 +57,15 @@ class AclHandlers:
             return {"results": [_DISABLED for _ in call.body.creations]}
         acls = [
             Acl(
-                each.resource_type,
-                each.resource_name,
-                each.resource_pattern_type,
-                each.principal,
-                each.host,
-                each.operation,
-                each.permission_type,
+                creation.resource_type,
+                creation.resource_name,
+                creation.resource_pattern_type,
+                creation.principal,
+                creation.host,
+                creation.operation,
+                creation.permission_type,
             )
-            for each in call.body.creations
+            for creation in call.body.creations
         ]
         distinct = dict.fromkeys(acls)
         failures: dict[Acl, Answer] = {}
@@ -74,13 +74,13 @@ class AclHandlers:
                 acl.validate()
             except InvalidRequestError as error:
                 failures[acl] = failure_of(error)
-        valid = [each for each in distinct if each not in failures]
+        valid = [acl for acl in distinct if acl not in failures]
         try:
             await self._cache.refresh()
             await self._cache.alter(AccessChange(added_acls=valid))
         except AquiferError as error:
             failures |= dict.fromkeys(valid, failure_of(error))
-        return {"results": [failures.get(each, Sparse()) for each in acls]}
+        return {"results": [failures.get(acl, Sparse()) for acl in acls]}
 
     async def delete(self, call: Call) -> Answer:
         """Removes the ACLs that match any filter, together."""
@@ -129,10 +129,10 @@ def _matching_each(filters: Sequence[Any], stored: Sequence[Acl]) -> list[list[A
             choices.append(by_principal.get(wanted.principal_filter, ()))
         return min(choices, key=len)
 
-    searched = {each: candidates(each) for each in filters}
+    searched = {wanted: candidates(wanted) for wanted in filters}
     ACL_COMPARISONS.check(sum(map(len, searched.values())))
-    found = {each: _matching(each, acls) for each, acls in searched.items()}
-    matches = [found[each] for each in filters]
+    found = {wanted: _matching(wanted, acls) for wanted, acls in searched.items()}
+    matches = [found[wanted] for wanted in filters]
     ACL_MATCHES.check(sum(map(len, matches)))
     return matches
 

@@ -33,7 +33,9 @@ class ClientQuotaHandlers:
     async def describe(self, call: Call) -> Answer:
         """Lists the entities that match a filter, with their quotas."""
         components = call.body.components
-        if any(each.entity_type not in ("", _USER, _CLIENT_ID, _IP) for each in components):
+        if any(
+            component.entity_type not in ("", _USER, _CLIENT_ID, _IP) for component in components
+        ):
             return Sparse(
                 error_code=ErrorCode.unsupported_version,
                 error_message=f"the entity type must be {_USER}, {_CLIENT_ID} or {_IP}",
@@ -51,7 +53,7 @@ class ClientQuotaHandlers:
         valid: dict[_Entity, QuotaChanges] = {}
         results: dict[_Entity, Answer] = {}
         for entry in call.body.entries:
-            entity = frozenset((each.entity_type, each.entity_name) for each in entry.entity)
+            entity = frozenset((part.entity_type, part.entity_name) for part in entry.entity)
             try:
                 if entity in results:
                     valid.pop(entity, None)
@@ -59,7 +61,7 @@ class ClientQuotaHandlers:
                 valid[entity], results[entity] = _changes(entry), {}
             except InvalidRequestError as error:
                 results[entity] = failure_of(error)
-        changes = {key: value for each in valid.values() for key, value in each.items()}
+        changes = {key: value for quotas in valid.values() for key, value in quotas.items()}
         if changes and not call.body.validate_only:
             try:
                 await self._quotas.alter(changes)
@@ -76,16 +78,16 @@ class ClientQuotaHandlers:
 def _filter(components: Sequence[Any]) -> dict[str, str | None]:
     """The wanted name for each entity type: a name, `DEFAULT`, or None for any."""
     wanted: dict[str, str | None] = {}
-    for each in components:
-        if not each.entity_type or each.entity_type in wanted:
+    for component in components:
+        if not component.entity_type or component.entity_type in wanted:
             raise InvalidRequestError("each component needs an entity type of its own")
-        if each.match_type not in (_EXACT, _DEFAULT, _ANY):
-            raise InvalidRequestError(f"unknown match type {each.match_type}")
-        if (each.match is None) == (each.match_type == _EXACT):
+        if component.match_type not in (_EXACT, _DEFAULT, _ANY):
+            raise InvalidRequestError(f"unknown match type {component.match_type}")
+        if (component.match is None) == (component.match_type == _EXACT):
             raise InvalidRequestError("an exact match needs a name, and other matches take none")
         # The empty name matches nothing, as does NUL.
-        names = {_EXACT: each.match or "\0", _DEFAULT: DEFAULT, _ANY: None}
-        wanted[each.entity_type] = names[each.match_type]
+        names = {_EXACT: component.match or "\0", _DEFAULT: DEFAULT, _ANY: None}
+        wanted[component.entity_type] = names[component.match_type]
     if _IP in wanted and len(wanted) > 1:
         raise InvalidRequestError(f"{_IP} cannot be combined with {_USER} or {_CLIENT_ID}")
     return wanted
@@ -108,24 +110,24 @@ def _matching(
 
 def _changes(entry: Any) -> QuotaChanges:
     names: dict[str, str] = {}
-    for each in entry.entity:
-        if each.entity_type not in (_USER, _CLIENT_ID):
+    for part in entry.entity:
+        if part.entity_type not in (_USER, _CLIENT_ID):
             raise InvalidRequestError(
-                f"entity type {each.entity_type[:100]!r} is not supported; use {_USER} or {_CLIENT_ID}"
+                f"entity type {part.entity_type[:100]!r} is not supported; use {_USER} or {_CLIENT_ID}"
             )
-        if each.entity_name == "" or each.entity_type in names:
-            raise InvalidRequestError(f"give one {each.entity_type}, which must not be empty")
-        names[each.entity_type] = each.entity_name or DEFAULT
+        if part.entity_name == "" or part.entity_type in names:
+            raise InvalidRequestError(f"give one {part.entity_type}, which must not be empty")
+        names[part.entity_type] = part.entity_name or DEFAULT
     if not names:
         raise InvalidRequestError(f"the entity is empty; give a {_USER}, a {_CLIENT_ID} or both")
-    if len({each.key for each in entry.ops}) < len(entry.ops):
+    if len({op.key for op in entry.ops}) < len(entry.ops):
         raise InvalidRequestError("name each quota type once per entity")
     changes: dict[QuotaKey, float | None] = {}
-    for each in entry.ops:
+    for op in entry.ops:
         # As in Kafka, removing a quota that cannot exist succeeds.
-        if not each.remove or each.key in QUOTA_TYPES:
-            key = QuotaKey(each.key, names.get(_USER), names.get(_CLIENT_ID))
-            changes[key] = None if each.remove else each.value
+        if not op.remove or op.key in QUOTA_TYPES:
+            key = QuotaKey(op.key, names.get(_USER), names.get(_CLIENT_ID))
+            changes[key] = None if op.remove else op.value
             key.validate(changes[key])
     return changes
 

@@ -98,7 +98,11 @@ class ConfigAlteration:
     ) -> None:
         config, syncs = self._services.config, is_sync(changes, before)
         check_not_internal(
-            {each.key: each.value for each in changes if each.operation is ConfigOperation.SET}
+            {
+                change.key: change.value
+                for change in changes
+                if change.operation is ConfigOperation.SET
+            }
         )
         try:
             if syncs:

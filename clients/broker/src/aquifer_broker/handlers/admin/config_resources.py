@@ -22,7 +22,7 @@ class ListConfigResourcesHandler:
     async def __call__(self, call: Call) -> Answer:
         """Lists the resources of the requested types, or of all types."""
         view = self._services.view
-        broker_ids = [str(each.broker_id) for each in view.live_brokers()]
+        broker_ids = [str(broker.broker_id) for broker in view.live_brokers()]
         names: dict[int, list[str]] = {
             ResourceType.GROUP: self._services.groups.configs.group_ids(),
             _CLIENT_METRICS: [],

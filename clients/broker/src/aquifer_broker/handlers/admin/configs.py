@@ -58,7 +58,7 @@ async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
 async def _alter_each(call: Call, work: Callable[[Any], _Work]) -> list[dict[str, Any]]:
     """Alter resources sequentially; duplicate changes are rejected as ambiguous."""
     resources = call.body.resources
-    counts = Counter((each.resource_type, each.resource_name) for each in resources)
+    counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
     outcomes = []
     for resource in resources:
         twice = counts[resource.resource_type, resource.resource_name] > 1
@@ -73,7 +73,7 @@ async def _alter_each(call: Call, work: Callable[[Any], _Work]) -> list[dict[str
 
 
 def _named_twice(configs: Sequence[Any]) -> str | None:
-    counts = Counter(each.name for each in configs)
+    counts = Counter(config.name for config in configs)
     return next((name for name, count in counts.items() if count > 1), None)
 
 
@@ -124,10 +124,10 @@ class DescribeConfigsHandler:
                 entry["synonyms"] = ()
             if not getattr(call.body, "include_documentation", False):
                 entry["documentation"] = None
-            for each in (entry, *entry["synonyms"]) if call.version < 4 else ():
+            for setting in (entry, *entry["synonyms"]) if call.version < 4 else ():
                 # Stored by an earlier release, and too long for a string of these versions.
-                if size_of(each["value"] or "") > CONFIG_VALUE.most:
-                    each["value"] = None
+                if size_of(setting["value"] or "") > CONFIG_VALUE.most:
+                    setting["value"] = None
         return entries
 
     def _all_entries(self, resource: Any) -> list[dict[str, Any]]:
@@ -196,7 +196,7 @@ class AlterConfigsHandler:
             async def replace() -> Mapping[str, Any]:
                 if resource_type(resource) is ResourceType.BROKER_LOGGER:
                     raise InvalidRequestError("change loggers with IncrementalAlterConfigs")
-                given = {each.name: each.value for each in resource.configs}
+                given = {config.name: config.value for config in resource.configs}
                 gone = self._alteration.current(resource).keys() - given.keys()
                 gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
                 changes = [ConfigChange(key=key, value=value) for key, value in given.items()]

@@ -31,7 +31,7 @@ class DescribeQuorumHandler:
     async def __call__(self, call: Call) -> Answer:
         """Offsets are the newest version of the cluster's metadata that this broker has seen."""
         asked = [
-            (topic.topic_name, [each.partition_index for each in topic.partitions])
+            (topic.topic_name, [partition.partition_index for partition in topic.partitions])
             for topic in call.body.topics
         ]
         if asked != [_METADATA_LOG]:
@@ -41,10 +41,12 @@ class DescribeQuorumHandler:
             ]
             return Sparse(topics=topics)
         view, leader_id = self._services.view, self._services.config.node_id
-        others = [each.broker_id for each in view.live_brokers() if each.broker_id != leader_id]
+        others = [
+            broker.broker_id for broker in view.live_brokers() if broker.broker_id != leader_id
+        ]
         voters = [
             self._voter(leader_id, self._services.clock.now_ms()),
-            *(self._voter(each, _UNKNOWN_TIME) for each in others),
+            *(self._voter(broker_id, _UNKNOWN_TIME) for broker_id in others),
         ]
         partition = Sparse(
             partition_index=0,
@@ -55,7 +57,9 @@ class DescribeQuorumHandler:
         )
         return Sparse(
             topics=[{"topic_name": _METADATA_LOG[0], "partitions": [partition]}],
-            nodes=[self._node(each, call.client.listener) for each in (leader_id, *others)],
+            nodes=[
+                self._node(broker_id, call.client.listener) for broker_id in (leader_id, *others)
+            ],
         )
 
     def _voter(self, broker_id: int, time_ms: int) -> dict[str, Any]:
@@ -71,9 +75,9 @@ class DescribeQuorumHandler:
         """As in Metadata, a client learns only the addresses of its own listener."""
         broker = self._services.view.brokers.get(broker_id)
         listeners = [
-            {"name": listener.upper(), "host": each.host, "port": each.port}
-            for each in (broker.endpoints if broker else ())
-            if each.listener == listener
+            {"name": listener.upper(), "host": endpoint.host, "port": endpoint.port}
+            for endpoint in (broker.endpoints if broker else ())
+            if endpoint.listener == listener
         ]
         return {"node_id": broker_id, "listeners": listeners}
 
@@ -83,7 +87,7 @@ async def update_features(call: Call) -> Answer:
     updates = call.body.feature_updates
     if problem := next(filter(None, await call.pace.map(_problem, updates)), None):
         return Sparse(error_code=ErrorCode.invalid_update_version, error_message=problem)
-    names = dict.fromkeys(each.feature for each in updates)
+    names = dict.fromkeys(update.feature for update in updates)
     return Sparse(results=[Sparse(feature=name) for name in names])
 
 

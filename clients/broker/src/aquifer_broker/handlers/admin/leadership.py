@@ -54,9 +54,9 @@ class ElectLeadersHandler:
             ]
         else:
             keys = [
-                (each.topic, number)
-                for each in call.body.topic_partitions
-                for number in each.partitions
+                (topic.topic, number)
+                for topic in call.body.topic_partitions
+                for number in topic.partitions
             ]
         results = await _execute(
             self._services,
@@ -85,9 +85,9 @@ class AlterPartitionReassignmentsHandler:
         """Starts or replaces reassignments; null replicas cancel one."""
         may_resize = getattr(call.body, "allow_replication_factor_change", True)
         targets = {
-            (topic.name, each.partition_index): each.replicas
+            (topic.name, partition.partition_index): partition.replicas
             for topic in call.body.topics
-            for each in topic.partitions
+            for partition in topic.partitions
         }
         entries = {
             key: rejection
@@ -139,7 +139,9 @@ class ListPartitionReassignmentsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Lists the ongoing reassignments of the named partitions, or of all."""
         topics = call.body.topics
-        named = {(each.name, number) for each in topics or () for number in each.partition_indexes}
+        named = {
+            (topic.name, number) for topic in topics or () for number in topic.partition_indexes
+        }
         entries = {
             (topic.name, info.partition): {
                 "replicas": info.replicas,

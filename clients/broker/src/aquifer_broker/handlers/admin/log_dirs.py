@@ -83,9 +83,9 @@ class DescribeLogDirsHandler:
             homes = filter(self._is_home, logs.tails())
             replicas += [(log, first, _replica(log, log.logical_bytes)) for log in homes]
         replicas += [
-            (each.log, each.log_dir, _future_replica(each.log, each.lag_bytes))
-            for each in logs.future_logs()
-            if each.log_dir != each.log.directory.parent
+            (move.log, move.log_dir, _future_replica(move.log, move.lag_bytes))
+            for move in logs.future_logs()
+            if move.log_dir != move.log.directory.parent
         ]
         by_dir: dict[Path, dict[str, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
         for log, path, entry in replicas:
@@ -123,7 +123,7 @@ def _future_replica(log: Log, lag_bytes: int) -> dict[str, Any]:
 
 
 def _wanted(topics: Any) -> dict[str, set[int]] | None:
-    return None if topics is None else {each.topic: set(each.partitions) for each in topics}
+    return None if topics is None else {topic.topic: set(topic.partitions) for topic in topics}
 
 
 def _log_dir(path: Path, online: bool, topics: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:

@@ -56,7 +56,7 @@ def alter_loggers(changes: Sequence[ConfigChange], *, validate_only: bool) -> No
     logger.warning(
         "log_levels_changed",
         levels={
-            name: None if each is None else _LEVEL_NAMES[each] for name, each in levels.items()
+            name: None if level is None else _LEVEL_NAMES[level] for name, level in levels.items()
         },
     )
     for name, level in levels.items():

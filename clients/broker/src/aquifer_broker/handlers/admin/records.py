@@ -60,30 +60,34 @@ class DeleteRecordsHandler:
         deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
         # As in Kafka, the last offset of a repeated partition counts.
         offsets = {
-            (topic.name, each.partition_index): each.offset
+            (topic.name, partition.partition_index): partition.offset
             for topic in call.body.topics
-            for each in topic.partitions
+            for partition in topic.partitions
         }
         results = await self._delete_coordinated(offsets)
         offsets = {key: offset for key, offset in offsets.items() if key not in results}
         admitted = await call.pace.map(self._admit, list(offsets.items()))
         await self._services.logs.declare_starts(
             [
-                (each.partition.topic_id_partition, each.offset)
-                for each in admitted
-                if isinstance(each, _Deletion)
+                (deletion.partition.topic_id_partition, deletion.offset)
+                for deletion in admitted
+                if isinstance(deletion, _Deletion)
             ]
         )
         deletions = []
-        for each in admitted:
-            deletions.append(await self._delete(each) if isinstance(each, _Deletion) else each)
+        for wanted in admitted:
+            deletions.append(
+                await self._delete(wanted) if isinstance(wanted, _Deletion) else wanted
+            )
             await call.pace.pause()
         for key, deletion in zip(offsets, await self._checkpointed(deletions), strict=True):
             results[key] = await _deletion_result(key[1], deletion, deadline_s)
             await call.pace.pause()
 
         def answer(topic: Any) -> dict[str, Any]:
-            partitions = [results[topic.name, each.partition_index] for each in topic.partitions]
+            partitions = [
+                results[topic.name, partition.partition_index] for partition in topic.partitions
+            ]
             return {"name": topic.name, "partitions": partitions}
 
         return {"topics": await call.pace.map(answer, call.body.topics)}
@@ -121,11 +125,13 @@ class DeleteRecordsHandler:
         self, deletions: list[_Deletion | ErrorCode]
     ) -> list[_Deletion | ErrorCode]:
         try:
-            if any(isinstance(each, _Deletion) for each in deletions):
+            if any(isinstance(deletion, _Deletion) for deletion in deletions):
                 await self._services.logs.write_checkpoints()
         except AquiferError:
             failed = ErrorCode.kafka_storage_error
-            return [failed if isinstance(each, _Deletion) else each for each in deletions]
+            return [
+                failed if isinstance(deletion, _Deletion) else deletion for deletion in deletions
+            ]
         return deletions
 
     def _may_delete(self, topic: str) -> bool:
@@ -202,7 +208,7 @@ class OffsetForLeaderEpochHandler:
     async def __call__(self, call: Call) -> Answer:
         """Return the end offsets of leader epochs."""
         behind = await self._services.partitions.catch_up(
-            (topic.topic, (each.partition for each in topic.partitions))
+            (topic.topic, (partition.partition for partition in topic.partitions))
             for topic in call.body.topics
         )
         topics = []

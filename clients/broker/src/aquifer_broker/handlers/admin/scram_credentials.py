@@ -41,11 +41,13 @@ class ScramCredentialHandlers:
         except AquiferError as error:
             return failure_of(error)
         found: dict[str, Answer] = {}
-        for each in sorted(state.credentials, key=lambda each: (each.name, each.mechanism)):
-            found.setdefault(each.name, {"credential_infos": []})["credential_infos"].append(
-                {"mechanism": _NUMBERS[each.mechanism], "iterations": each.iterations}
+        for credential in sorted(
+            state.credentials, key=lambda credential: (credential.name, credential.mechanism)
+        ):
+            found.setdefault(credential.name, {"credential_infos": []})["credential_infos"].append(
+                {"mechanism": _NUMBERS[credential.mechanism], "iterations": credential.iterations}
             )
-        counts = Counter([each.name for each in call.body.users or ()] or list(found))
+        counts = Counter([user.name for user in call.body.users or ()] or list(found))
         return Sparse(
             results=[
                 Sparse(_DUPLICATE if count > 1 else found.get(name, _NOT_FOUND), user=name)
@@ -56,29 +58,32 @@ class ScramCredentialHandlers:
     async def alter(self, call: Call) -> Answer:
         """Applies one change per user."""
         changes = (*call.body.deletions, *call.body.upsertions)
-        counts = Counter(each.name for each in changes)
+        counts = Counter(change.name for change in changes)
         failures: dict[str, Answer] = {
-            each.name: _UNSUPPORTED for each in changes if each.mechanism not in SCRAM_MECHANISMS
+            change.name: _UNSUPPORTED
+            for change in changes
+            if change.mechanism not in SCRAM_MECHANISMS
         }
         failures |= {name: _DUPLICATE for name, count in counts.items() if count > 1}
         added = []
-        for each in call.body.upsertions:
+        for upsertion in call.body.upsertions:
             try:
-                if each.name not in failures:
-                    added.append(self._credential(each))
+                if upsertion.name not in failures:
+                    added.append(self._credential(upsertion))
             except InvalidRequestError as error:
-                failures[each.name] = {
+                failures[upsertion.name] = {
                     "error_code": ErrorCode.unacceptable_credential,
                     "error_message": str(error),
                 }
         removed = {
-            (each.name, SCRAM_MECHANISMS[each.mechanism])
-            for each in call.body.deletions
-            if each.name not in failures
+            (deletion.name, SCRAM_MECHANISMS[deletion.mechanism])
+            for deletion in call.body.deletions
+            if deletion.name not in failures
         }
         try:
             stored = {
-                (each.name, each.mechanism) for each in (await self._cache.refresh()).credentials
+                (credential.name, credential.mechanism)
+                for credential in (await self._cache.refresh()).credentials
             }
             failures |= {name: _NOT_FOUND for name, _ in removed - stored}
             await self._cache.alter(

@@ -148,7 +148,7 @@ class TopicCreation:
         if not self._services.config.is_stateless:
             # A lower override in the metadata service must not cost this broker's clients replicas.
             defaults = {key: max(value, defaults[key]) for key, value in own.items()}
-        return [_filled(each, defaults) if _needs_default(each) else each for each in topics]
+        return [_filled(topic, defaults) if _needs_default(topic) else topic for topic in topics]
 
     def check_configs(self, configs: Mapping[str, str | None]) -> None:
         """Checks the configs of a new topic.
@@ -177,7 +177,7 @@ class TopicCreation:
         return None
 
     async def _await_view(self, results: Sequence[TopicResult], timeout_s: float) -> None:
-        made = [each.topic_id for each in results if each.reason is None and each.topic_id]
+        made = [result.topic_id for result in results if result.reason is None and result.topic_id]
         limit_s = min(timeout_s, _VIEW_WAIT_S)
         view = self._services.view
         if await view.wait_until(

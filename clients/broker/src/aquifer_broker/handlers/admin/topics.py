@@ -74,7 +74,7 @@ class CreateTopicsHandler:
             return _failed(topic.name, _creation_code(topic, result), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
         replicas = next(
-            (len(each) for each in topic.assignments.values()), topic.replication_factor
+            (len(broker_ids) for broker_ids in topic.assignments.values()), topic.replication_factor
         )
         configs = configs_to_store(topic.configs)
         # A large response omits the topics. The metadata service may have chosen the mode.
@@ -114,21 +114,21 @@ class DeleteTopicsHandler:
         asked = _asked(call.body)
         counts = Counter(asked)
         answers = {
-            each: _deletion(
-                *each, ErrorCode.invalid_request, "specify each topic once, by name or by id"
+            named: _deletion(
+                *named, ErrorCode.invalid_request, "specify each topic once, by name or by id"
             )
-            for each in asked
-            if counts[each] > 1 or (each[0] is None) == (each[1] is None)
+            for named in asked
+            if counts[named] > 1 or (named[0] is None) == (named[1] is None)
         }
-        good = [each for each in asked if each not in answers]
+        good = [named for named in asked if named not in answers]
         if good:
             answers.update(zip(good, await self._deleted(call.body, good), strict=True))
-        return {"responses": [answers[each] for each in counts]}
+        return {"responses": [answers[named] for named in counts]}
 
     async def _deleted(self, body: Any, asked: Sequence[_Named]) -> list[dict[str, Any]]:
         if not self._services.config.delete_topics_allowed:
             disabled = ErrorCode.topic_deletion_disabled
-            return [_deletion(*each, disabled, "delete.topic.enable is false") for each in asked]
+            return [_deletion(*named, disabled, "delete.topic.enable is false") for named in asked]
         names = [name for name, _ in asked if name is not None]
         ids = [topic_id for _, topic_id in asked if topic_id is not None]
         timeout_s = _timeout_s(self._services, body)
@@ -138,7 +138,7 @@ class DeleteTopicsHandler:
                 results = await self._services.metadata.delete_topics(names, ids)
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_deleted", error=str(error))
-            return [_deletion(*each, error_code_of(error), str(error)) for each in asked]
+            return [_deletion(*named, error_code_of(error), str(error)) for named in asked]
         await self._await_view(results, timeout_s)
         by_name, by_id = iter(results[: len(names)]), iter(results[len(names) :])
         return [
@@ -156,7 +156,7 @@ class DeleteTopicsHandler:
 
     async def _await_view(self, results: Sequence[TopicResult], timeout_s: float) -> None:
         view = self._services.view
-        gone = [each.topic_id for each in results if each.reason is None and each.topic_id]
+        gone = [result.topic_id for result in results if result.reason is None and result.topic_id]
         await view.wait_until(
             lambda: all(view.topic_by_id(topic_id) is None for topic_id in gone),
             min(timeout_s, 2.0),
@@ -183,8 +183,8 @@ class CreatePartitionsHandler:
                 name=topic.name,
                 total_count=topic.count,
                 assignments={
-                    topic.count - len(topic.assignments) + index: tuple(each.broker_ids)
-                    for index, each in enumerate(topic.assignments or ())
+                    topic.count - len(topic.assignments) + index: tuple(assignment.broker_ids)
+                    for index, assignment in enumerate(topic.assignments or ())
                 },
             )
             for topic in body.topics
@@ -199,7 +199,9 @@ class CreatePartitionsHandler:
         except (AquiferError, TimeoutError) as error:
             logger.warning("partitions_not_created", error=str(error))
             code = creation_error_code(error)
-            return {"results": [*(_growth(each.name, code, str(error)) for each in wanted), *twice]}
+            return {
+                "results": [*(_growth(topic.name, code, str(error)) for topic in wanted), *twice]
+            }
         answers = [
             _growth(topic.name, _creation_code(topic, result), result.message)
             for topic, result in zip(wanted, results, strict=True)
@@ -225,9 +227,12 @@ def _new_topic(requested: Any) -> NewTopic:
         num_partitions=requested.num_partitions,
         replication_factor=requested.replication_factor,
         assignments={
-            each.partition_index: tuple(each.broker_ids) for each in requested.assignments
+            assignment.partition_index: tuple(assignment.broker_ids)
+            for assignment in requested.assignments
         },
-        configs={each.name: each.value for each in requested.configs if each.value is not None},
+        configs={
+            config.name: config.value for config in requested.configs if config.value is not None
+        },
     )
 
 
@@ -235,8 +240,8 @@ def _asked(body: Any) -> list[_Named]:
     if hasattr(body, "topic_names"):
         return [(name, None) for name in body.topic_names]
     return [
-        (each.name, KafkaUuid(each.topic_id.bytes) if each.topic_id else None)
-        for each in body.topics
+        (topic.name, KafkaUuid(topic.topic_id.bytes) if topic.topic_id else None)
+        for topic in body.topics
     ]
 
 

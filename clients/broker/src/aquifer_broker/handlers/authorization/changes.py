@@ -24,16 +24,16 @@ SCRAM_MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 
 
 def _created_topics(body: Any, response: Answer) -> Outcomes:
-    requested = {each.name: each for each in body.topics}
-    for each in response.get("topics", ()):
-        topic = requested[each["name"]]
-        partitions = each.get("num_partitions", topic.num_partitions)
+    requested = {topic.name: topic for topic in body.topics}
+    for result in response.get("topics", ()):
+        topic = requested[result["name"]]
+        partitions = result.get("num_partitions", topic.num_partitions)
         configs = [config_entry(config.name, config.value) for config in topic.configs]
-        yield each, _topic(each) | {"partitions": partitions, "configs": configs}
+        yield result, _topic(result) | {"partitions": partitions, "configs": configs}
 
 
 def _deleted_topics(_body: Any, response: Answer) -> Outcomes:
-    return ((each, _topic(each)) for each in response.get("responses", ()))
+    return ((result, _topic(result)) for result in response.get("responses", ()))
 
 
 def _topic(result: Answer) -> Change:
@@ -42,9 +42,9 @@ def _topic(result: Answer) -> Change:
 
 
 def _added_partitions(body: Any, response: Answer) -> Outcomes:
-    counts = {each.name: each.count for each in body.topics}
-    for each in response.get("results", ()):
-        yield each, {"topic": each["name"], "partitions": counts[each["name"]]}
+    counts = {topic.name: topic.count for topic in body.topics}
+    for result in response.get("results", ()):
+        yield result, {"topic": result["name"], "partitions": counts[result["name"]]}
 
 
 def _partitions(
@@ -55,16 +55,16 @@ def _partitions(
     index: str = "partition_index",
 ) -> Outcomes:
     for topic in response.get(topics, ()):
-        for each in topic[partitions]:
-            yield each, {"topic": topic[name], "partition": each[index]}
+        for partition in topic[partitions]:
+            yield partition, {"topic": topic[name], "partition": partition[index]}
 
 
 def _with_requested(body: Any, field: str, outcomes: Outcomes) -> Outcomes:
     """Adds a field of each partition in the request."""
     values = {
-        (topic.name, each.partition_index): getattr(each, field)
+        (topic.name, partition.partition_index): getattr(partition, field)
         for topic in body.topics
-        for each in topic.partitions
+        for partition in topic.partitions
     }
     for result, change in outcomes:
         yield result, change | {field: values[change["topic"], change["partition"]]}
@@ -102,9 +102,11 @@ def _unregistered(body: Any, response: Answer) -> Outcomes:
 
 
 def _altered_configs(body: Any, response: Answer) -> Outcomes:
-    requested = {(each.resource_type, each.resource_name): each for each in body.resources}
-    for each in response.get("responses", ()):
-        kind, name = each["resource_type"], each["resource_name"]
+    requested = {
+        (resource.resource_type, resource.resource_name): resource for resource in body.resources
+    }
+    for result in response.get("responses", ()):
+        kind, name = result["resource_type"], result["resource_name"]
         configs = [
             config_entry(
                 config.name,
@@ -114,7 +116,7 @@ def _altered_configs(body: Any, response: Answer) -> Outcomes:
             for config in requested[kind, name].configs
         ]
         resource_type = _name(config_resource.ResourceType, kind)
-        yield each, {"resource_type": resource_type, "resource_name": name, "configs": configs}
+        yield result, {"resource_type": resource_type, "resource_name": name, "configs": configs}
 
 
 def _created_acls(body: Any, response: Answer) -> Outcomes:
@@ -128,8 +130,8 @@ def _deleted_acls(body: Any, response: Answer) -> Outcomes:
         if result.get("error_code"):
             names = {"resource_name": wanted.resource_name_filter}
             yield result, names | {"principal": wanted.principal_filter}
-        for each in result.get("matching_acls", ()):
-            change = _acl(each.__getitem__, "pattern_type")
+        for acl in result.get("matching_acls", ()):
+            change = _acl(acl.__getitem__, "pattern_type")
             if (key := tuple(change.values())) not in seen:
                 seen.add(key)
                 yield result, change
@@ -149,24 +151,27 @@ def _acl(field: Callable[[str], Any], pattern_field: str) -> Change:
 
 def _altered_users(body: Any, response: Answer) -> Outcomes:
     requested = {
-        each.name: {"mechanism": SCRAM_MECHANISMS.get(each.mechanism), "operation": operation}
+        credential.name: {
+            "mechanism": SCRAM_MECHANISMS.get(credential.mechanism),
+            "operation": operation,
+        }
         for operation, credentials in (("DELETE", body.deletions), ("SET", body.upsertions))
-        for each in credentials
+        for credential in credentials
     }
-    for each in response.get("results", ()):
-        yield each, {"user": each["user"], **requested[each["user"]]}
+    for result in response.get("results", ()):
+        yield result, {"user": result["user"], **requested[result["user"]]}
 
 
 def _altered_quotas(body: Any, response: Answer) -> Outcomes:
     requested = {
-        frozenset((part.entity_type, part.entity_name) for part in each.entity): each.ops
-        for each in body.entries
+        frozenset((part.entity_type, part.entity_name) for part in entry.entity): entry.ops
+        for entry in body.entries
     }
-    for each in response.get("entries", ()):
-        entity = [(part["entity_type"], part["entity_name"]) for part in each["entity"]]
+    for result in response.get("entries", ()):
+        entity = [(part["entity_type"], part["entity_name"]) for part in result["entity"]]
         for op in requested.get(frozenset(entity), ()):
             value = None if op.remove else op.value
-            yield each, {"entity": dict(entity), "key": op.key, "value": value}
+            yield result, {"entity": dict(entity), "key": op.key, "value": value}
 
 
 def _name(kind: type[Enum], number: object) -> str:

@@ -59,7 +59,9 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: Answer 
         if changes:
             fields["changes"] = changes
             if text_of is not None:
-                fields["changed"] = [text_of(each) for each in changes if "unconfirmed" not in each]
+                fields["changed"] = [
+                    text_of(change) for change in changes if "unconfirmed" not in change
+                ]
         _audit(call, allowed=True, **fields)
 
 

@@ -25,7 +25,9 @@ async def add_operations(call: Call, access: Access, response: Answer) -> None:
 
     def bits(resource: ResourceType, name: str) -> int:
         return sum(
-            1 << each for each in OPERATIONS[resource] if access.allows(each, resource, name)
+            1 << operation
+            for operation in OPERATIONS[resource]
+            if access.allows(operation, resource, name)
         )
 
     body = call.body

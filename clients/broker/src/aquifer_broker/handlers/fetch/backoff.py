@@ -36,10 +36,12 @@ class FetchBackoff:
         if replica_id_of(call.body, call.version) >= 0:
             return response
         client = call.client
-        partitions = [each for topic in response["responses"] for each in topic["partitions"]]
-        failed = any(each["error_code"] for each in partitions)
+        partitions = [
+            partition for topic in response["responses"] for partition in topic["partitions"]
+        ]
+        failed = any(partition["error_code"] for partition in partitions)
         throttle_s = response.get("throttle_time", 0) / 1000
-        if not (failed or throttle_s) or any(each.get("records") for each in partitions):
+        if not (failed or throttle_s) or any(partition.get("records") for partition in partitions):
             client.failed_fetches = 0
             return response
         if client.failed_fetches and not client.hurried:

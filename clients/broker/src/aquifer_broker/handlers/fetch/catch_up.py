@@ -28,7 +28,9 @@ class FetchCatchUp:
         if self._task is not None and self._task.done():
             behind, self._task = self._task.result(), None
             self._current.update(
-                each for each in self._wanted if (each.topic, each.partition) not in behind
+                partition
+                for partition in self._wanted
+                if (partition.topic, partition.partition) not in behind
             )
 
     def check(self, unsure: Iterable[PartitionRead]) -> asyncio.Task[Any] | None:
@@ -42,7 +44,9 @@ class FetchCatchUp:
             self._wanted = wanted
             self._asked |= wanted
             self._task = asyncio.create_task(
-                self._partitions.catch_up([(each.topic, (each.partition,)) for each in wanted])
+                self._partitions.catch_up(
+                    [(partition.topic, (partition.partition,)) for partition in wanted]
+                )
             )
         return self._task if doubted else None
 

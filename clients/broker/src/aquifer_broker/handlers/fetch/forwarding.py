@@ -97,8 +97,8 @@ def _values(entity: Any) -> Any:
     """The description of a kio entity, as in `protocol.entities`."""
     if dataclasses.is_dataclass(entity):
         return {
-            each.name: _values(getattr(entity, each.name)) for each in dataclasses.fields(entity)
+            field.name: _values(getattr(entity, field.name)) for field in dataclasses.fields(entity)
         }
     if isinstance(entity, tuple):
-        return [_values(each) for each in entity]
+        return [_values(element) for element in entity]
     return millis(entity) if isinstance(entity, datetime.timedelta) else entity

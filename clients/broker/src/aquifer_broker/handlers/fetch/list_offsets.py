@@ -117,10 +117,12 @@ class ListOffsetsHandler:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
         counts = Counter(
-            (topic.name, each.partition_index) for topic in body.topics for each in topic.partitions
+            (topic.name, partition.partition_index)
+            for topic in body.topics
+            for partition in topic.partitions
         )
         behind = await self._services.partitions.catch_up(
-            (topic.name, (each.partition_index for each in topic.partitions))
+            (topic.name, (partition.partition_index for partition in topic.partitions))
             for topic in body.topics
         )
         searches = _Searches()
@@ -128,13 +130,13 @@ class ListOffsetsHandler:
         async with asyncio.TaskGroup() as group:
             for topic in body.topics:
                 partitions = []
-                for each in topic.partitions:
-                    result = _response(each.partition_index, ErrorCode.invalid_request)
+                for partition in topic.partitions:
+                    result = _response(partition.partition_index, ErrorCode.invalid_request)
                     partitions.append(result)
-                    if (key := (topic.name, each.partition_index)) in behind:
+                    if (key := (topic.name, partition.partition_index)) in behind:
                         result["error_code"] = ErrorCode.not_leader_or_follower
                     elif counts[key] == 1:
-                        lookup = self._lookup(call, topic.name, each, searches)
+                        lookup = self._lookup(call, topic.name, partition, searches)
                         if isinstance(lookup, ErrorCode):
                             result["error_code"] = lookup
                         elif lookup.is_search:

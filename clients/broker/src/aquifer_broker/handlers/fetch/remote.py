@@ -49,7 +49,9 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
         _report_if_stalled(services, tasks[task])
     refusals = [task.result() for task in tasks.keys() - pending]
     throttle_ms = _throttle_ms(remote, refusals)
-    is_over_rate = any(each and each.reason is ErrorReason.FETCH_QUOTA for each in refusals)
+    is_over_rate = any(
+        refusal and refusal.reason is ErrorReason.FETCH_QUOTA for refusal in refusals
+    )
     if is_over_rate and not pending and not any(read.size_bytes for read in reads):
         # librdkafka ignores the throttle time, and would fetch again at once.
         await asyncio.sleep(min(throttle_ms, services.config.remote_fetch_max_wait_ms) / 1000)

@@ -34,7 +34,7 @@ async def session_topics(
 ) -> list[TopicResponse]:
     """All partitions for a full fetch, and only those with news for an incremental one."""
     if not session.is_full:
-        session.answered = [each for each in last_pass if _has_news(each)]
+        session.answered = [entry for entry in last_pass if _has_news(entry)]
     topics, count = [], 0
     for key, entries in groupby(session.entries() if session.is_full else session.answered, _KEY):
         partitions = []
@@ -52,9 +52,9 @@ async def session_topics(
 async def refused_topics(call: Call[FetchRequest], error: ErrorCode) -> list[TopicResponse]:
     """All partitions of a request with one error."""
     topics = []
-    for each in call.body.topics:
-        failed = await call.pace.map(lambda one: _failed(one.partition, error), each.partitions)
-        topics.append(topic_response(key_of(each, call.version), failed))
+    for topic in call.body.topics:
+        failed = await call.pace.map(lambda one: _failed(one.partition, error), topic.partitions)
+        topics.append(topic_response(key_of(topic, call.version), failed))
         await call.pace.pause()
     return topics
 
@@ -103,8 +103,8 @@ def _partition(read: PartitionRead) -> PartitionResponse:
     }
     if read.aborted is not None:
         answer["aborted_transactions"] = [
-            {"producer_id": each.producer_id, "first_offset": each.first_offset}
-            for each in read.aborted
+            {"producer_id": aborted.producer_id, "first_offset": aborted.first_offset}
+            for aborted in read.aborted
         ]
     if read.preferred_replica is not None:
         answer["preferred_read_replica"] = read.preferred_replica

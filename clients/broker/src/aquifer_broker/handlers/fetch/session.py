@@ -140,7 +140,7 @@ class FetchSession:
         if not is_full:
             await self._forget(call)
         else:
-            unnamed = [each for each in self.entries() if each.rank < first_rank]
+            unnamed = [entry for entry in self.entries() if entry.rank < first_rank]
             await call.pace.map(self._remove, unnamed)
 
     def suspend(self) -> None:
@@ -182,7 +182,7 @@ class FetchSession:
         for forgotten in call.body.forgotten_topics_data:
             entries = self.topics.get(key_of(forgotten, call.version), {})
             numbers = entries.keys() & forgotten.partitions
-            await call.pace.map(self._remove, [entries[each] for each in numbers])
+            await call.pace.map(self._remove, [entries[number] for number in numbers])
             await call.pace.pause()
 
     def _remove(self, entry: SessionEntry) -> None:

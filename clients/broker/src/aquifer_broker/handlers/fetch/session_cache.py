@@ -181,7 +181,7 @@ class SessionCache:
         while self._suspended and (first := next(iter(self._suspended))).used_s < unused_since_s:
             self._drop(first)
         while self._weight - slot.weight + weight > most:
-            candidates = (each for each in self._by_client.values() if not each.is_busy)
+            candidates = (other for other in self._by_client.values() if not other.is_busy)
             oldest = next(iter(self._suspended), None) or next(candidates, None)
             if oldest is None or (oldest.client is not None and oldest.used_s >= unused_since_s):
                 return False

@@ -26,7 +26,7 @@ class DescribeGroupsHandler:
     async def __call__(self, call: Call) -> Answer:
         """Members, state and assignments of groups."""
         group_ids = in_turns(dict.fromkeys(call.body.groups))
-        return {"groups": [await self._one(each, call.version) async for each in group_ids]}
+        return {"groups": [await self._one(group_id, call.version) async for group_id in group_ids]}
 
     async def _one(self, group_id: str, version: int) -> dict[str, Any]:
         groups = self._services.groups
@@ -91,10 +91,10 @@ class ListGroupsHandler:
         return {
             "error_code": ErrorCode.none,
             "groups": [
-                each
-                for each in listed
-                if (not states or each["group_state"].lower() in states)
-                and (not types or each["group_type"] in types)
+                group
+                for group in listed
+                if (not states or group["group_state"].lower() in states)
+                and (not types or group["group_type"] in types)
             ],
         }
 

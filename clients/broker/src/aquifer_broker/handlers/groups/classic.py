@@ -90,7 +90,7 @@ class JoinGroupHandler:
                 session_timeout_ms=session_timeout_ms,
                 rebalance_timeout_ms=rebalance_timeout_ms,
                 protocol_type=body.protocol_type,
-                protocols=tuple((each.name, each.metadata) for each in body.protocols),
+                protocols=tuple((protocol.name, protocol.metadata) for protocol in body.protocols),
                 requires_known_member_id=call.version >= 4,
                 can_skip_assignment=call.version >= 9,
             ),
@@ -135,7 +135,9 @@ class SyncGroupHandler:
                 generation_id=body.generation_id,
                 protocol_type=getattr(body, "protocol_type", None),
                 protocol_name=getattr(body, "protocol_name", None),
-                assignments={each.member_id: each.assignment for each in body.assignments},
+                assignments={
+                    assignment.member_id: assignment.assignment for assignment in body.assignments
+                },
             ),
         )
         return {
@@ -178,7 +180,9 @@ class LeaveGroupHandler:
         leaving = body.members if hasattr(body, "members") else (body,)
         if code := await self._services.groups.load(body.group_id):
             return {"error_code": code, "members": ()}
-        codes = self._services.groups.leave(body.group_id, [_identity(each) for each in leaving])
+        codes = self._services.groups.leave(
+            body.group_id, [_identity(member) for member in leaving]
+        )
         if isinstance(codes, ErrorCode):
             return {"error_code": codes, "members": ()}
         if ErrorCode.none in codes and (code := await self._services.groups.flush(body.group_id)):
@@ -189,11 +193,11 @@ class LeaveGroupHandler:
             "error_code": ErrorCode.none,
             "members": [
                 {
-                    "member_id": each.member_id,
-                    "group_instance_id": each.group_instance_id,
+                    "member_id": member.member_id,
+                    "group_instance_id": member.group_instance_id,
                     "error_code": code,
                 }
-                for each, code in zip(leaving, codes, strict=True)
+                for member, code in zip(leaving, codes, strict=True)
             ],
         }
 

@@ -108,7 +108,7 @@ def _heartbeat(call: Call) -> Heartbeat:
     names, owned = body.subscribed_topic_names, getattr(body, "topic_partitions", None)
     if owned is not None:
         owned = {
-            partition_key(each.topic_id, number) for each in owned for number in each.partitions
+            partition_key(topic.topic_id, number) for topic in owned for number in topic.partitions
         }
     # From v1, clients generate their own ids (KIP-1082).
     needs_id = not body.member_id and call.version == 0 and body.member_epoch == JOIN_EPOCH
@@ -138,7 +138,11 @@ class GroupDescribeHandler:
     async def __call__(self, call: Call) -> Answer:
         """GROUP_ID_NOT_FOUND for a classic group makes clients fall back to DescribeGroups."""
         group_ids = in_turns(dict.fromkeys(call.body.group_ids))
-        return {"groups": [{"group_id": each, **await self._one(each)} async for each in group_ids]}
+        return {
+            "groups": [
+                {"group_id": group_id, **await self._one(group_id)} async for group_id in group_ids
+            ]
+        }
 
     async def _one(self, group_id: str) -> dict[str, Any]:
         try:
@@ -158,7 +162,7 @@ class GroupDescribeHandler:
             "group_epoch": group.epoch,
             "assignment_epoch": group.epoch,
             "assignor_name": group.assignor,
-            "members": [self._member(each) for each in group.members.values()],
+            "members": [self._member(member) for member in group.members.values()],
         }
         # One group can take long to describe.
         await asyncio.sleep(0)

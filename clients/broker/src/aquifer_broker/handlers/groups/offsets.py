@@ -48,15 +48,15 @@ class OffsetCommitHandler:
         retention_ms = _retention_ms(body)
         codes = [
             [
-                self._take(requested, each, retention_ms, offsets)
-                async for each in in_turns(requested.partitions)
+                self._take(requested, partition, retention_ms, offsets)
+                async for partition in in_turns(requested.partitions)
             ]
             async for requested in in_turns(body.topics)
         ]
         try:
             size_bytes = sum(
-                _OFFSET_BYTES + len(each.topic) + len(each.metadata.encode())
-                for each in offsets.values()
+                _OFFSET_BYTES + len(offset.topic) + len(offset.metadata.encode())
+                for offset in offsets.values()
             )
             check(OFFSET_COMMIT, size_bytes, ErrorCode.invalid_commit_offset_size)
             outcome = await self._commit(body, list(offsets.values()))
@@ -67,8 +67,11 @@ class OffsetCommitHandler:
                 {
                     **topic_key(requested),
                     "partitions": [
-                        {"partition_index": each.partition_index, "error_code": code or outcome}
-                        for each, code in zip(requested.partitions, own_codes, strict=True)
+                        {
+                            "partition_index": partition.partition_index,
+                            "error_code": code or outcome,
+                        }
+                        for partition, code in zip(requested.partitions, own_codes, strict=True)
                     ],
                 }
                 for requested, own_codes in zip(body.topics, codes, strict=True)
@@ -78,23 +81,23 @@ class OffsetCommitHandler:
     def _take(
         self,
         requested: Any,
-        each: Any,
+        partition: Any,
         retention_ms: int | None,
         offsets: dict[tuple[str, int], GroupOffset],
     ) -> ErrorCode:
         topic = self._services.topic_of(requested)
         if topic is None and hasattr(requested, "topic_id"):
             return ErrorCode.unknown_topic_id
-        if topic is None or topic.partition(each.partition_index) is None:
+        if topic is None or topic.partition(partition.partition_index) is None:
             return ErrorCode.unknown_topic_or_partition
-        metadata = each.committed_metadata or ""
+        metadata = partition.committed_metadata or ""
         if len(metadata) > self._services.config.offset_metadata_max_bytes:
             return ErrorCode.offset_metadata_too_large
-        offsets[topic.name, each.partition_index] = GroupOffset(
+        offsets[topic.name, partition.partition_index] = GroupOffset(
             topic=topic.name,
-            partition=each.partition_index,
-            offset=each.committed_offset,
-            leader_epoch=getattr(each, "committed_leader_epoch", -1),
+            partition=partition.partition_index,
+            offset=partition.committed_offset,
+            leader_epoch=getattr(partition, "committed_leader_epoch", -1),
             metadata=metadata,
             commit_timestamp_ms=self._services.clock.now_ms(),
             retention_ms=retention_ms,
@@ -146,23 +149,23 @@ class OffsetFetchHandler:
                 for partition in topic["partitions"]:
                     partition["error_code"] = error
         topics = [
-            {"name": each["name"], "partitions": each["partitions"]} for each in answer["topics"]
+            {"name": topic["name"], "partitions": topic["partitions"]} for topic in answer["topics"]
         ]
         return {"error_code": error, "topics": topics}
 
     async def _groups(self, asked: Sequence[Any], *, stable: bool) -> list[dict[str, Any]]:
         """Once the response is full, the remaining groups are refused."""
         answers, size_bytes, full = [], 0, ErrorCode.none
-        async for each in in_turns(asked):
+        async for group in in_turns(asked):
             try:
                 if not full:
                     check(OFFSET_FETCH, size_bytes, ErrorCode.invalid_request)
             except GroupLimitError as error:
-                full = limit_code(each.group_id, error)
+                full = limit_code(group.group_id, error)
             if full:
-                answers.append({"group_id": each.group_id, "topics": (), "error_code": full})
+                answers.append({"group_id": group.group_id, "topics": (), "error_code": full})
                 continue
-            answers.append(await self._group(each, stable=stable))
+            answers.append(await self._group(group, stable=stable))
             size_bytes += sum(
                 _FETCHED_OFFSET_BYTES + len(partition["metadata"])
                 for topic in answers[-1]["topics"]
@@ -201,10 +204,12 @@ class OffsetFetchHandler:
                 if "name" in entry
                 else self._services.topic_of(SimpleNamespace(**entry))
             )
-            for each in entry["partitions"]:
-                if topic is not None and (topic.name, each["partition_index"]) in pending:
-                    each.update(
-                        _partition(each["partition_index"], None, ErrorCode.unstable_offset_commit)
+            for partition in entry["partitions"]:
+                if topic is not None and (topic.name, partition["partition_index"]) in pending:
+                    partition.update(
+                        _partition(
+                            partition["partition_index"], None, ErrorCode.unstable_offset_commit
+                        )
                     )
 
     async def _check_member(self, requested: Any) -> ErrorCode:
@@ -231,7 +236,7 @@ class OffsetFetchHandler:
         return await self._services.groups.offsets.fetch_offsets(asked.group_id, partitions)
 
     def _asked_topics(self, asked: Any, found: Sequence[GroupOffset]) -> list[dict[str, Any]]:
-        by_partition = {(each.topic, each.partition): each for each in found}
+        by_partition = {(offset.topic, offset.partition): offset for offset in found}
         topics = []
         for requested in asked.topics:
             topic = self._services.topic_of(requested)
@@ -251,9 +256,9 @@ class OffsetFetchHandler:
 
     def _all(self, found: Sequence[GroupOffset]) -> list[dict[str, Any]]:
         by_topic: dict[str, list[dict[str, Any]]] = {}
-        for each in found:
-            by_topic.setdefault(each.topic, []).append(
-                _partition(each.partition, each, ErrorCode.none)
+        for offset in found:
+            by_topic.setdefault(offset.topic, []).append(
+                _partition(offset.partition, offset, ErrorCode.none)
             )
         topics = []
         for name, partitions in by_topic.items():
@@ -282,10 +287,10 @@ class OffsetDeleteHandler:
                 error, subscribed = await self._refusal(body.group_id, names)
                 codes |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
                 free = {
-                    (topic.name, each.partition_index): None
+                    (topic.name, partition.partition_index): None
                     for topic in body.topics
                     if topic.name not in codes
-                    for each in topic.partitions
+                    for partition in topic.partitions
                 }
                 if error is ErrorCode.none:
                     await groups.delete_offsets(body.group_id, list(free), coordination)
@@ -303,10 +308,10 @@ class OffsetDeleteHandler:
                     "name": topic.name,
                     "partitions": [
                         {
-                            "partition_index": each.partition_index,
+                            "partition_index": partition.partition_index,
                             "error_code": codes.get(topic.name, ErrorCode.none),
                         }
-                        for each in topic.partitions
+                        for partition in topic.partitions
                     ],
                 }
                 for topic in body.topics
@@ -328,7 +333,7 @@ class OffsetDeleteHandler:
         topics = usage.topics
         if topics is None and classic is not None:
             # A rebalance suspends expiry, but not deletion on request.
-            subscriptions = {each.metadata(classic.protocol_name) for each in classic.members}
+            subscriptions = {member.metadata(classic.protocol_name) for member in classic.members}
             topics = await asyncio.to_thread(topics_of, subscriptions)
         return ErrorCode.none, names if topics is None else names & topics
 

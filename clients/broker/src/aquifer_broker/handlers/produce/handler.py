@@ -89,7 +89,7 @@ class ProduceHandler:
             span = traced.span
         diskless = DisklessWrites(self._services, call.client, admission, span)
         targets = [self._target(key_of(topic, version)) for topic in body.topic_data]
-        if body.transactional_id is not None or not all(each.is_diskless for each in targets):
+        if body.transactional_id is not None or not all(target.is_diskless for target in targets):
             call.client.may_pause = False
         appends = (
             self._append(
@@ -105,7 +105,7 @@ class ProduceHandler:
         )
         # Concurrent appends of a transaction share one verification request.
         outcomes = (
-            [await each for each in appends]
+            [await append for append in appends]
             if body.transactional_id is None
             else await asyncio.gather(*appends)
         )
@@ -116,7 +116,7 @@ class ProduceHandler:
             _close_on_failure(outcomes)
             return None
         # A deferred response must not keep the request's records in memory.
-        topics = [(key_of(each, version), len(each.partition_data)) for each in body.topic_data]
+        topics = [(key_of(topic, version), len(topic.partition_data)) for topic in body.topic_data]
         respond = partial(
             self._response, call.client.listener, topics, outcomes, sequenced_batches(body, version)
         )
@@ -140,7 +140,7 @@ class ProduceHandler:
         outcomes: Sequence[_Outcome],
         batches: Sequence[SequencedBatch],
     ) -> ProduceResponse:
-        results = [each() if callable(each) else each for each in outcomes]
+        results = [outcome() if callable(outcome) else outcome for outcome in outcomes]
         self._gaps.propagate_errors(batches, results)
         rest = iter(results)
         response: ProduceResponse = {
@@ -248,9 +248,11 @@ def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
     pause_ms, response = windows.responded(client), respond()
-    results = (each for topic in response["responses"] for each in topic["partition_responses"])
+    results = (
+        partition for topic in response["responses"] for partition in topic["partition_responses"]
+    )
     # After an error, the producer may need this connection for metadata.
-    if pause_ms and not any(each["error_code"] for each in results):
+    if pause_ms and not any(result["error_code"] for result in results):
         response["throttle_time"] = pause_ms
     return response
 
@@ -286,8 +288,8 @@ def _failed(index: int, error: AquiferError) -> PartitionResponse:
 
 
 def _close_on_failure(outcomes: Sequence[_Outcome]) -> None:
-    for each in outcomes:
-        if not callable(each) and (code := each["error_code"]):
+    for outcome in outcomes:
+        if not callable(outcome) and (code := outcome["error_code"]):
             raise InvalidRequestError(
                 f"{code.name} with acks=0: closing the connection to notify the producer"
             )

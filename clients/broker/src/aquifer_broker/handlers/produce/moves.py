@@ -51,11 +51,13 @@ def named_endpoints(
     services: BrokerServices, listener: str, results: Iterable[PartitionResponse]
 ) -> list[NodeEndpoint]:
     """The addresses of the leaders that refusals name."""
-    ids = {each["current_leader"]["leader_id"] for each in results if "current_leader" in each}
+    ids = {
+        result["current_leader"]["leader_id"] for result in results if "current_leader" in result
+    }
     return [
-        {"node_id": each, "host": found.host, "port": found.port, "rack": broker.rack or None}
-        for each in sorted(ids)
-        if (broker := services.view.brokers.get(each)) and (found := broker.endpoint(listener))
+        {"node_id": broker_id, "host": found.host, "port": found.port, "rack": broker.rack or None}
+        for broker_id in sorted(ids)
+        if (broker := services.view.brokers.get(broker_id)) and (found := broker.endpoint(listener))
     ]
 
 
@@ -63,6 +65,6 @@ def _leader_for(services: BrokerServices, call: Call, topic: TopicInfo, info: Pa
     view = services.view
     if (marked := zone_of(call.request.client_id)) is None:
         return info.leader
-    zone = named_rack(marked, (each.rack for each in view.brokers.values()))
+    zone = named_rack(marked, (broker.rack for broker in view.brokers.values()))
     zones = brokers_by_zone(view, call.client.listener, coordinated=True)
     return zone_broker(topic.name, info, zones.get(zone or "", ()))

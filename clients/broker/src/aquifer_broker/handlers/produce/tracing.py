@@ -109,7 +109,11 @@ class ProduceTrace:
         """Builds the response, and ends the span with its results."""
         response = respond()
         self._end(
-            [each for topic in response["responses"] for each in topic["partition_responses"]]
+            [
+                partition
+                for topic in response["responses"]
+                for partition in topic["partition_responses"]
+            ]
         )
         return response
 
@@ -121,7 +125,7 @@ class ProduceTrace:
         """For a request without a response: ends the span once its diskless batches, if any, have results."""
 
         def end(_: object = None) -> None:
-            self._end([each() if callable(each) else each for each in outcomes])
+            self._end([outcome() if callable(outcome) else outcome for outcome in outcomes])
 
         if stored is None:
             end()
@@ -139,7 +143,9 @@ class ProduceTrace:
                 child = _TRACER.start_span(name, context=parent, start_time=self._start_ns)
                 _describe(child, batch, result)
                 child.end(end_ns)
-            if (failed := next((each for each in results if each["error_code"]), None)) is not None:
+            if (
+                failed := next((result for result in results if result["error_code"]), None)
+            ) is not None:
                 _fail(self.span, failed)
         self.span.end(end_ns)
 

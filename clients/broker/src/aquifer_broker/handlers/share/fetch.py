@@ -124,7 +124,10 @@ class ShareHandlers:
 
         async def apply(key: PartitionKey) -> None:
             acknowledgements = _acknowledgements(requested[key], renews=renews)
-            if any(each.kind is AcknowledgeType.RENEW for each in acknowledgements):
+            if any(
+                acknowledgement.kind is AcknowledgeType.RENEW
+                for acknowledgement in acknowledgements
+            ):
                 name = "share.renew.acknowledge.enable"
                 if not self._services.groups.configs.value(session.group_id, name):
                     raise GroupError(ErrorCode.invalid_record_state, f"the group has {name}=false")
@@ -170,7 +173,7 @@ class ShareHandlers:
         keys = [key for key in keys if key not in session.loading]
         read = ShareRead(self._services, session, replace(limits, max_wait_s=wait_s), keys)
         await read.run()
-        if read.results and not any("records" in each for each in read.results.values()):
+        if read.results and not any("records" in result for result in read.results.values()):
             await asyncio.sleep(_FAILURE_DELAY_S)
         return failures | read.results
 
@@ -182,8 +185,8 @@ class ShareHandlers:
                 {
                     "topic_id": topic_id,
                     "partitions": [
-                        {"partition_index": each, **defaults, **results[topic_id, each]}
-                        for each in numbers
+                        {"partition_index": number, **defaults, **results[topic_id, number]}
+                        for number in numbers
                     ],
                 }
                 for topic_id, numbers in by_topic(results).items()
@@ -214,9 +217,9 @@ def _requested(body: Any) -> dict[PartitionKey, list[Any]]:
     """The acknowledgement batches of each partition in a request."""
     requested: dict[PartitionKey, list[Any]] = {}
     for topic in body.topics:
-        for each in topic.partitions:
-            key = partition_key(topic.topic_id, each.partition_index)
-            requested.setdefault(key, []).extend(each.acknowledgement_batches)
+        for partition in topic.partitions:
+            key = partition_key(topic.topic_id, partition.partition_index)
+            requested.setdefault(key, []).extend(partition.acknowledgement_batches)
     return requested
 
 

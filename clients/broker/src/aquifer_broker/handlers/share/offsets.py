@@ -46,7 +46,7 @@ async def _list_offsets(
     services: BrokerServices, leader: int, topic: str, numbers: Collection[int], timestamp: int
 ) -> dict[int, int]:
     """Offsets by partition number, without the partitions that failed."""
-    partitions = [{"partition_index": each, "timestamp": timestamp} for each in numbers]
+    partitions = [{"partition_index": number, "timestamp": timestamp} for number in numbers]
     request = {
         "replica_id": -1,
         "isolation_level": 0,
@@ -54,7 +54,11 @@ async def _list_offsets(
     }
     peer = services.peers.peer(leader, "share offsets")
     [found] = (await peer.request(ApiKey.LIST_OFFSETS, _LIST_OFFSETS_VERSION, request)).topics
-    return {each.partition_index: each.offset for each in found.partitions if not each.error_code}
+    return {
+        partition.partition_index: partition.offset
+        for partition in found.partitions
+        if not partition.error_code
+    }
 
 
 class ShareOffsetsHandlers:
@@ -68,12 +72,12 @@ class ShareOffsetsHandlers:
     async def describe(self, call: Call) -> Answer:
         """Start offsets and lag; -1 where unknown."""
         groups = []
-        async for each in in_turns(distinct_groups(call.body.groups)):
+        async for group in in_turns(distinct_groups(call.body.groups)):
             try:
-                result = {"error_code": ErrorCode.none, "topics": await self._describe_group(each)}
+                result = {"error_code": ErrorCode.none, "topics": await self._describe_group(group)}
             except Exception as error:
                 result = {**error_fields(error), "topics": ()}
-            groups.append({"group_id": each.group_id, **result})
+            groups.append({"group_id": group.group_id, **result})
         return {"groups": groups}
 
     async def alter(self, call: Call) -> Answer:
@@ -82,13 +86,15 @@ class ShareOffsetsHandlers:
         responses = []
         for requested in call.body.topics:
             topic, partitions = self._view.topic(requested.topic_name), []
-            for each in requested.partitions:
-                number, code = each.partition_index, ErrorCode.none
+            for partition in requested.partitions:
+                number, code = partition.partition_index, ErrorCode.none
                 if topic is None or topic.partition(number) is None:
                     code = ErrorCode.unknown_topic_or_partition
                 else:
                     states[topic.topic_id, number] = ShareState(
-                        topic_id=topic.topic_id, partition=number, start_offset=each.start_offset
+                        topic_id=topic.topic_id,
+                        partition=number,
+                        start_offset=partition.start_offset,
                     )
                 partitions.append({"partition_index": number, "error_code": code})
             responses.append({**_named(requested.topic_name, topic), "partitions": partitions})
@@ -101,19 +107,21 @@ class ShareOffsetsHandlers:
     async def delete(self, call: Call) -> Answer:
         """Deletes an empty group's state for whole topics."""
         group_id = call.body.group_id
-        topics = {each.topic_name: self._view.topic(each.topic_name) for each in call.body.topics}
+        topics = {
+            topic.topic_name: self._view.topic(topic.topic_name) for topic in call.body.topics
+        }
         wanted = {topic.topic_id for topic in topics.values() if topic}
         try:
             await self._groups.require(group_id, GroupType.SHARE)
             states = [
-                ShareState(topic_id=each.topic_id, partition=each.partition)
-                for each in await self._groups.states.shares(group_id)
-                if each.topic_id in wanted
+                ShareState(topic_id=state.topic_id, partition=state.partition)
+                for state in await self._groups.states.shares(group_id)
+                if state.topic_id in wanted
             ]
             await self._groups.reset_shares(group_id, states)
         except Exception as error:
             return {**error_fields(error), "responses": ()}
-        deleted = {each.topic_id for each in states}
+        deleted = {state.topic_id for state in states}
         unknown = ErrorCode.unknown_topic_or_partition
         return {
             "error_code": ErrorCode.none,
@@ -138,8 +146,8 @@ class ShareOffsetsHandlers:
         wanted: dict[str, dict[int, None]] = {}
         if requested.topics is None:
             wanted = {name: dict.fromkeys(sorted(states)) for name, states in stored.items()}
-        for each in requested.topics or ():
-            wanted.setdefault(each.topic_name, {}).update(dict.fromkeys(each.partitions))
+        for named in requested.topics or ():
+            wanted.setdefault(named.topic_name, {}).update(dict.fromkeys(named.partitions))
         # Only topics with state ask their leaders, and so need a task.
         with_state = [name for name in wanted if name in stored]
         described = await asyncio.gather(
@@ -155,7 +163,7 @@ class ShareOffsetsHandlers:
         self, name: str, numbers: Collection[int], states: Mapping[int, ShareState]
     ) -> dict[str, Any]:
         topic = self._view.topic(name)
-        infos = {each: info for each in states if topic and (info := topic.partition(each))}
+        infos = {number: info for number in states if topic and (info := topic.partition(number))}
         ends: dict[int, int] = {}
         for leader in {info.leader for info in infos.values() if info.leader >= 0}:
             led = [number for number, info in infos.items() if info.leader == leader]
@@ -164,13 +172,13 @@ class ShareOffsetsHandlers:
                     ends |= await _list_offsets(self._services, leader, name, led, _LATEST)
         partitions = [
             {
-                "partition_index": each,
-                "start_offset": states[each].start_offset if each in states else -1,
-                "leader_epoch": infos[each].leader_epoch if each in infos else 0,
-                "lag": _lag(states[each], ends[each]) if each in ends else -1,
+                "partition_index": number,
+                "start_offset": states[number].start_offset if number in states else -1,
+                "leader_epoch": infos[number].leader_epoch if number in infos else 0,
+                "lag": _lag(states[number], ends[number]) if number in ends else -1,
                 "error_code": ErrorCode.none,
             }
-            for each in numbers
+            for number in numbers
         ]
         return {**_named(name, topic), "partitions": partitions}
 
@@ -180,5 +188,9 @@ def _named(name: str, topic: TopicInfo | None) -> dict[str, Any]:
 
 
 def _lag(state: ShareState, end_offset: int) -> int:
-    done = sum(each.last_offset - each.first_offset + 1 for each in state.ranges if each.complete)
+    done = sum(
+        offsets.last_offset - offsets.first_offset + 1
+        for offsets in state.ranges
+        if offsets.complete
+    )
     return max(0, end_offset - state.start_offset - done)

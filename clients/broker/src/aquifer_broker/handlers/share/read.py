@@ -173,14 +173,18 @@ class ShareRead:
             if share.window.next_offset() != read.target.fetch_offset:
                 self._changed.set()
             return
-        batches = [each for each in batches if _overlaps(each, acquired)]
+        batches = [batch for batch in batches if _overlaps(batch, acquired)]
         # Copied, so that the response does not keep the rest of the read in memory.
-        records = b"".join([each.data for each in batches])
-        share.record_bytes = len(records) // sum(each.last_offset_delta + 1 for each in batches) + 1
-        self._remaining -= sum(each.last_offset - each.first_offset + 1 for each in acquired)
+        records = b"".join([batch.data for batch in batches])
+        share.record_bytes = (
+            len(records) // sum(batch.last_offset_delta + 1 for batch in batches) + 1
+        )
+        self._remaining -= sum(
+            offsets.last_offset - offsets.first_offset + 1 for offsets in acquired
+        )
         self.results[key] = {
             "records": records,
-            "acquired_records": [each._asdict() for each in acquired],
+            "acquired_records": [offsets._asdict() for offsets in acquired],
         }
         del session.fetching[key]
         session.fetching[key] = None
@@ -190,14 +194,14 @@ class ShareRead:
 def _offsets(batches: Sequence[RecordBatch], read: PartitionRead) -> Iterator[Batch]:
     for batch in batches:
         is_aborted = batch.is_transactional and any(
-            each.producer_id == batch.producer_id
-            and each.first_offset <= batch.base_offset <= each.last_offset
-            for each in read.aborted or ()
+            aborted.producer_id == batch.producer_id
+            and aborted.first_offset <= batch.base_offset <= aborted.last_offset
+            for aborted in read.aborted or ()
         )
         deliverable = batch.record_count > 0 and not (batch.is_control or is_aborted)
         yield Batch(batch.base_offset, batch.last_offset, deliverable)
 
 
 def _overlaps(batch: RecordBatch, acquired: Sequence[Acquired]) -> bool:
-    index = bisect_left(acquired, batch.base_offset, key=lambda each: each.last_offset)
+    index = bisect_left(acquired, batch.base_offset, key=lambda offsets: offsets.last_offset)
     return index < len(acquired) and acquired[index].first_offset <= batch.last_offset

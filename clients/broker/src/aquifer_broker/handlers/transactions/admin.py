@@ -34,14 +34,14 @@ class DescribeProducersHandler:
     async def __call__(self, call: Call) -> Answer:
         """Lists the producers of each partition."""
         behind = await self._partitions.catch_up(
-            (each.name, each.partition_indexes) for each in call.body.topics
+            (topic.name, topic.partition_indexes) for topic in call.body.topics
         )
         topics = []
-        for each in call.body.topics:
+        for topic in call.body.topics:
             partitions = await call.pace.map(
-                functools.partial(self._describe, behind, each.name), each.partition_indexes
+                functools.partial(self._describe, behind, topic.name), topic.partition_indexes
             )
-            topics.append({"name": each.name, "partitions": partitions})
+            topics.append({"name": topic.name, "partitions": partitions})
             await call.pace.pause()
         return {"topics": topics}
 
@@ -53,14 +53,14 @@ class DescribeProducersHandler:
             return {"partition_index": index, "error_code": partition, "active_producers": ()}
         producers = [
             {
-                "producer_id": each.producer_id,
-                "producer_epoch": each.producer_epoch,
-                "last_sequence": each.last_sequence,
-                "last_timestamp": each.last_timestamp_ms,
-                "coordinator_epoch": each.coordinator_epoch,
-                "current_txn_start_offset": each.current_txn_start_offset,
+                "producer_id": producer.producer_id,
+                "producer_epoch": producer.producer_epoch,
+                "last_sequence": producer.last_sequence,
+                "last_timestamp": producer.last_timestamp_ms,
+                "coordinator_epoch": producer.coordinator_epoch,
+                "current_txn_start_offset": producer.current_txn_start_offset,
             }
-            for each in partition.log.active_producers()
+            for producer in partition.log.active_producers()
         ]
         return {
             "partition_index": index,
@@ -128,14 +128,14 @@ class ListTransactionsHandler:
             "unknown_state_filters": sorted(phases - _KAFKA_STATES),
             "transaction_states": [
                 {
-                    "transactional_id": each.transactional_id,
-                    "producer_id": each.producer.producer_id,
-                    "transaction_state": each.phase.value,
+                    "transactional_id": state.transactional_id,
+                    "producer_id": state.producer.producer_id,
+                    "transaction_state": state.phase.value,
                 }
-                for each in states
-                if (not phases or each.phase in phases)
-                and (not producer_ids or each.producer.producer_id in producer_ids)
-                and (duration_ms < 0 or now_ms - each.started_ms > duration_ms)
+                for state in states
+                if (not phases or state.phase in phases)
+                and (not producer_ids or state.producer.producer_id in producer_ids)
+                and (duration_ms < 0 or now_ms - state.started_ms > duration_ms)
             ],
         }
 

@@ -51,16 +51,16 @@ class AddPartitionsToTxnHandler:
             return {"results_by_topic_v3_and_below": topics}
         results = [
             {
-                "transactional_id": each.transactional_id,
+                "transactional_id": transaction.transactional_id,
                 "topic_results": await self._results(
                     call,
-                    each.transactional_id,
-                    _producer(each),
-                    each.topics,
-                    add=not each.verify_only,
+                    transaction.transactional_id,
+                    _producer(transaction),
+                    transaction.topics,
+                    add=not transaction.verify_only,
                 ),
             }
-            for each in body.transactions
+            for transaction in body.transactions
         ]
         return {"error_code": ErrorCode.none, "results_by_transaction": results}
 
@@ -68,9 +68,9 @@ class AddPartitionsToTxnHandler:
         self, call: Call, key: str, producer: ProducerIdentity, topics: Any, *, add: bool
     ) -> list[dict[str, Any]]:
         codes = {
-            (each.name, index): ErrorCode.unknown_topic_or_partition
-            for each in topics
-            for index in each.partitions
+            (topic.name, index): ErrorCode.unknown_topic_or_partition
+            for topic in topics
+            for index in topic.partitions
         }
         known = {
             topic.id_of(index)
@@ -85,16 +85,18 @@ class AddPartitionsToTxnHandler:
                 )
             except TransactionError as error:
                 results = dict.fromkeys(known, client_error(error, knows_fenced=call.version >= 2))
-        codes |= {(each.topic, each.partition): code for each, code in results.items()}
+        codes |= {
+            (partition.topic, partition.partition): code for partition, code in results.items()
+        }
         return [
             {
-                "name": each.name,
+                "name": topic.name,
                 "results_by_partition": [
-                    {"partition_index": index, "partition_error_code": codes[each.name, index]}
-                    for index in each.partitions
+                    {"partition_index": index, "partition_error_code": codes[topic.name, index]}
+                    for index in topic.partitions
                 ],
             }
-            for each in topics
+            for topic in topics
         ]
 
 
@@ -188,27 +190,27 @@ class WriteTxnMarkersHandler:
     async def __call__(self, call: Call) -> Answer:
         """Responds once the markers are replicated."""
         markers = []
-        for each in call.body.markers:
-            markers.append(await self._write(each))
+        for marker in call.body.markers:
+            markers.append(await self._write(marker))
             await call.pace.pause()
         return {"markers": markers}
 
     async def _write(self, marker: Any) -> dict[str, Any]:
         codes = await self._markers.write(
             _producer(marker),
-            {(each.name, index) for each in marker.topics for index in each.partition_indexes},
+            {(topic.name, index) for topic in marker.topics for index in topic.partition_indexes},
             commit=marker.transaction_result,
             coordinator_epoch=marker.coordinator_epoch,
         )
         topics = [
             {
-                "name": each.name,
+                "name": topic.name,
                 "partitions": [
-                    {"partition_index": index, "error_code": codes[each.name, index]}
-                    for index in each.partition_indexes
+                    {"partition_index": index, "error_code": codes[topic.name, index]}
+                    for index in topic.partition_indexes
                 ],
             }
-            for each in marker.topics
+            for topic in marker.topics
         ]
         return {"producer_id": marker.producer_id, "topics": topics}
 

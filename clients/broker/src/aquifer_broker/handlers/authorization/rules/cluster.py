@@ -50,24 +50,26 @@ def failed_moves(body: Any, code: ErrorCode) -> Answer:
 def failed_elections(body: Any, code: ErrorCode) -> Answer:
     """The denial of ElectLeaders."""
     failure = failed_partitions(response_field="partition_result", index_field="partition_id")
-    results = [failure(each, code) for each in body.topic_partitions or ()]
+    results = [failure(topic, code) for topic in body.topic_partitions or ()]
     return {"error_code": code, "replica_election_results": results}
 
 
 def failed_reassignments(body: Any, code: ErrorCode) -> Answer:
     """The denial of AlterPartitionReassignments."""
     return Sparse(
-        error_code=code, responses=[failed_partitions()(each, code) for each in body.topics]
+        error_code=code, responses=[failed_partitions()(topic, code) for topic in body.topics]
     )
 
 
 def failed_credentials(body: Any, code: ErrorCode) -> Answer:
     """The denial of AlterUserScramCredentials."""
-    names = sorted({each.name for each in (*body.deletions, *body.upsertions)})
+    names = sorted({change.name for change in (*body.deletions, *body.upsertions)})
     return {"results": [Sparse(user=name, error_code=code) for name in names]}
 
 
 def failed_quotas(body: Any, code: ErrorCode) -> Answer:
     """The denial of AlterClientQuotas."""
-    entities = dict.fromkeys(each.entity for each in body.entries)
-    return {"entries": [Sparse(entity=[*map(asdict, each)], error_code=code) for each in entities]}
+    entities = dict.fromkeys(entry.entity for entry in body.entries)
+    return {
+        "entries": [Sparse(entity=[*map(asdict, entity)], error_code=code) for entity in entities]
+    }

@@ -62,9 +62,9 @@ async def list_groups(call: Call, access: Access, handler: NextHandler) -> Any:
     response = await handler(call)
     if not access.allows(Operation.DESCRIBE, ResourceType.CLUSTER):
         response["groups"] = [
-            each
-            for each in response["groups"]
-            if access.allows(Operation.DESCRIBE, ResourceType.GROUP, each["group_id"])
+            group
+            for group in response["groups"]
+            if access.allows(Operation.DESCRIBE, ResourceType.GROUP, group["group_id"])
         ]
     return response
 
@@ -79,7 +79,9 @@ async def offset_fetch(call: Call, access: Access, handler: NextHandler) -> Any:
     if body.topics is not None:
         return await _COMMITTED(call, access, handler)
     response = await handler(call)
-    response["topics"] = [each for each in response["topics"] if access.can_describe(each["name"])]
+    response["topics"] = [
+        topic for topic in response["topics"] if access.can_describe(topic["name"])
+    ]
     return response
 
 
@@ -111,9 +113,9 @@ async def _offsets_of_groups(
     def filtered(result: Answer) -> Answer:
         is_checked = result["group_id"] not in unchecked
         visible = [
-            each
-            for each in result["topics"]
-            if is_checked or access.can_describe(each.get(name_field) or "")
+            topic
+            for topic in result["topics"]
+            if is_checked or access.can_describe(topic.get(name_field) or "")
         ]
         return type(result)(result, topics=visible + failures.pop(result["group_id"], []))
 

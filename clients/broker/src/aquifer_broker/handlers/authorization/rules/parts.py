@@ -88,8 +88,8 @@ def failed_partitions(
 
     def failure(requested: Any, code: ErrorCode) -> Answer:
         partitions = [
-            Sparse({index_field: _partition_index(each), error_field: code}, **values)
-            for each in getattr(requested, request_field)
+            Sparse({index_field: _partition_index(partition), error_field: code}, **values)
+            for partition in getattr(requested, request_field)
         ]
         return Sparse(topic_key(requested), **{response_field: partitions})
 
@@ -141,7 +141,7 @@ class ElementRule:
         return Sparse(
             {
                 self.response_field: [
-                    self.failure(each, code) for each in getattr(body, self.request_field)
+                    self.failure(element, code) for element in getattr(body, self.request_field)
                 ]
             }
         )

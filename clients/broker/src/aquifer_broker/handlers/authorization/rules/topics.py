@@ -47,7 +47,7 @@ async def produce(
 
     def decide(topic: TopicProduceData) -> None:
         if code := denial or access.check_topic(Operation.WRITE, topic):
-            partitions = [refused(each.index, code) for each in topic.partition_data]
+            partitions = [refused(partition.index, code) for partition in topic.partition_data]
             failed.append(topic_response(key_of(topic, call.version), partitions))
         else:
             allowed.append(topic)
@@ -131,8 +131,8 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
 
     allowed, failed = await ElementRule(check, failed_topic).split(call, access, body.topics)
     if call.version < 12:
-        for each in failed:
-            each["name"] = each["name"] or ""
+        for topic in failed:
+            topic["name"] = topic["name"] or ""
 
     def may_create(name: str) -> bool:
         return not _check_topic_or_cluster(access, Operation.CREATE, name)
@@ -157,11 +157,11 @@ async def describe_topic_partitions(call: Call, access: Access, handler: NextHan
 async def create_topics(call: Call, access: Access, handler: NextHandler) -> Any:
     """Create on the cluster or the topic; DescribeConfigs to see the resulting configuration."""
     response = await ElementRule(_check_create, failed_topic)(call, access, handler)
-    for each in response["topics"]:
-        if not each["error_code"] and not access.allows(
-            Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, each["name"]
+    for topic in response["topics"]:
+        if not topic["error_code"] and not access.allows(
+            Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic["name"]
         ):
-            each.update(
+            topic.update(
                 topic_config_error_code=ErrorCode.topic_authorization_failed,
                 num_partitions=-1,
                 replication_factor=-1,

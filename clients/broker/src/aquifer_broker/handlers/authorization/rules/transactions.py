@@ -45,7 +45,7 @@ async def add_partitions(call: Call, access: Access, handler: NextHandler) -> An
     allowed, failed = await _ADDED.split(call, access, body.v3_and_below_topics)
     if not failed:
         return await handler(call)
-    skipped = [_ADDED.failure(each, ErrorCode.operation_not_attempted) for each in allowed]
+    skipped = [_ADDED.failure(topic, ErrorCode.operation_not_attempted) for topic in allowed]
     return {_ADDED.response_field: skipped + failed}
 
 
@@ -66,7 +66,7 @@ def failed_marker(marker: Any, code: ErrorCode) -> Answer:
     failure = failed_partitions("partition_indexes")
     return {
         "producer_id": marker.producer_id,
-        "topics": [failure(each, code) for each in marker.topics],
+        "topics": [failure(topic, code) for topic in marker.topics],
     }
 
 
@@ -79,7 +79,9 @@ async def describe_transactions(call: Call, access: Access, handler: NextHandler
         "transaction_states",
     )(call, access, handler)
     for state in response["transaction_states"]:
-        state["topics"] = [each for each in state["topics"] if access.can_describe(each["topic"])]
+        state["topics"] = [
+            topic for topic in state["topics"] if access.can_describe(topic["topic"])
+        ]
     return response
 
 
@@ -87,10 +89,10 @@ async def list_transactions(call: Call, access: Access, handler: NextHandler) ->
     """Lists the transactional ids with Describe."""
     response = await handler(call)
     response["transaction_states"] = [
-        each
-        for each in response["transaction_states"]
+        state
+        for state in response["transaction_states"]
         if access.allows(
-            Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, each["transactional_id"]
+            Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID, state["transactional_id"]
         )
     ]
     return response
