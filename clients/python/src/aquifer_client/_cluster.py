@@ -201,4 +201,4 @@ class ClusterMetadataClient:
     async def fetch_offsets(self, group_id: str) -> dict[tuple[str, int], int]:
         """(topic, partition) -> next offset to read, of everything the group has committed."""
         offsets = await read_offsets(self._stub, group_id)
-        return {(each.topic, each.partition): each.offset for each in offsets}
+        return {(offset.topic, offset.partition): offset.offset for offset in offsets}

@@ -116,8 +116,8 @@ def broker_from_pb(message: pb.Broker) -> Broker:
         incarnation=message.incarnation,
         broker_epoch=message.broker_epoch,
         endpoints=tuple(
-            Endpoint(listener=each.listener, host=each.host, port=each.port)
-            for each in message.endpoints
+            Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
+            for endpoint in message.endpoints
         ),
         rack=message.rack,
         broker_log_address=message.broker_log_address,
@@ -132,13 +132,13 @@ def topic_from_pb(message: pb.Topic) -> Topic:
         name=message.name,
         partitions=tuple(
             Partition(
-                partition=each.partition,
-                replicas=tuple(each.replicas),
-                isr=tuple(each.isr),
-                leader=None if each.leader < 0 else each.leader,
-                leader_epoch=each.leader_epoch,
+                partition=partition.partition,
+                replicas=tuple(partition.replicas),
+                isr=tuple(partition.isr),
+                leader=None if partition.leader < 0 else partition.leader,
+                leader_epoch=partition.leader_epoch,
             )
-            for each in message.partitions
+            for partition in message.partitions
         ),
         configs=dict(message.configs),
     )
@@ -151,7 +151,9 @@ def snapshot_from_pb(version: int, message: pb.ClusterSnapshot) -> ClusterSnapsh
         cluster_id=message.cluster_id,
         brokers=tuple(map(broker_from_pb, message.brokers)),
         topics=tuple(map(topic_from_pb, message.topics)),
-        broker_configs={key: dict(each.configs) for key, each in message.broker_configs.items()},
+        broker_configs={
+            key: dict(overrides.configs) for key, overrides in message.broker_configs.items()
+        },
     )
 
 

@@ -31,7 +31,7 @@ def summaries_from_pb(
     """
     if len(answer.partitions) != asked:
         raise InternalError(f"requested {asked} partitions, received {len(answer.partitions)}")
-    return [None if each.unchanged else _from_pb(each) for each in answer.partitions]
+    return [None if partition.unchanged else _from_pb(partition) for partition in answer.partitions]
 
 
 def _from_pb(summary: pb.PartitionSummary) -> PartitionSummary:
@@ -44,6 +44,8 @@ def _from_pb(summary: pb.PartitionSummary) -> PartitionSummary:
         unfinished_segments=summary.unfinished_segments,
         oldest_timestamp_ms=summary.oldest_timestamp_ms,
         highest_end_offset=summary.highest_end_offset,
-        highest_offsets={each.leader_epoch: each.offset for each in summary.highest_offsets},
+        highest_offsets={
+            highest.leader_epoch: highest.offset for highest in summary.highest_offsets
+        },
         generation=summary.generation,
     )

@@ -63,7 +63,7 @@ class GrpcWalStore:
         )
         responses = call_stream(self._read, request, affinity=str(file).encode())
         async with aclosing(responses):
-            pieces = [each async for each in verified_data(responses, file, position)]
+            pieces = [piece async for piece in verified_data(responses, file, position)]
         data: Buffer = pieces[0] if len(pieces) == 1 else b"".join(pieces)
         if len(data) != size:
             raise CorruptDataError(f"received {len(data)} of {size} bytes of WAL file {file}")
@@ -74,7 +74,7 @@ class GrpcWalStore:
         request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id)
         responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(responses):
-            return [file_from_pb(each.file) async for each in responses]
+            return [file_from_pb(response.file) async for response in responses]
 
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer. Raises like `read`."""

@@ -51,28 +51,30 @@ def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Seq
     """By topic id and number, for the partitions that have any."""
     found = defaultdict(list)
     for topic in snapshot.topics:
-        for each in topic.gaps:
-            found[topic.topic_id, each.partition].append(gap_from_pb(each))
+        for gap in topic.gaps:
+            found[topic.topic_id, gap.partition].append(gap_from_pb(gap))
     return found
 
 
 def default_findings(snapshot: ClusterSnapshot) -> Iterator[Finding]:
     """One for each default on which the brokers do not agree."""
     defaults = list(map(default_from_pb, snapshot.defaults))
-    for each in filter(attrgetter("dispute"), defaults):
-        cause = f"the default of {each.key} is {each.dispute}"
-        if each.is_changing:
+    for default in filter(attrgetter("dispute"), defaults):
+        cause = f"the default of {default.key} is {default.dispute}"
+        if default.is_changing:
             yield FindingCode.DEFAULTS_CHANGING.found(
-                each.key, cause, "it changes for the cluster within 30 s"
+                default.key, cause, "it changes for the cluster within 30 s"
             )
             continue
         names = [
-            topic.name for topic in snapshot.topics if relies_on(each.key, topic.configs, defaults)
+            topic.name
+            for topic in snapshot.topics
+            if relies_on(default.key, topic.configs, defaults)
         ]
         finding = FindingCode.DEFAULTS_DISPUTED.found(
-            each.key,
+            default.key,
             f"{cause}, so topics that rely on it delete nothing"
             + (f", such as {names[0]}" if names else ""),
-            f"state the same {TOPIC_DEFINITIONS[each.key].synonyms[0]} in every broker's settings, or set {each.key} on those topics",
+            f"state the same {TOPIC_DEFINITIONS[default.key].synonyms[0]} in every broker's settings, or set {default.key} on those topics",
         )
         yield finding if names else replace(finding, severity=Severity.WARNING)

@@ -128,7 +128,10 @@ class Channel(grpc.aio.Channel):
         ready: set[asyncio.Task[None]] = set()
         while not ready:  # the addresses may change meanwhile
             await self._resolver.refresh()
-            waits = [asyncio.create_task(each.channel.channel_ready()) for each in self._endpoints]
+            waits = [
+                asyncio.create_task(endpoint.channel.channel_ready())
+                for endpoint in self._endpoints
+            ]
             try:
                 ready, _ = await asyncio.wait(
                     waits, timeout=self._settings.dns_refresh_s, return_when=asyncio.FIRST_COMPLETED

@@ -70,7 +70,7 @@ def _channel(address: str, files: _Files | None, server_name: str | None) -> grp
     if files is None:
         return grpc.aio.insecure_channel(address, options=options)
     authorities, certificates, key = (
-        None if each is None else each.read_bytes().removeprefix(codecs.BOM_UTF8) for each in files
+        None if file is None else file.read_bytes().removeprefix(codecs.BOM_UTF8) for file in files
     )
     if (certificates is None) is not (key is None):
         # gRPC would abort the process.

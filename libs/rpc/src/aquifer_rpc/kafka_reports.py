@@ -29,7 +29,7 @@ class Replica(NamedTuple):
 
     def failure(self, task: pb.KafkaTask.ValueType) -> pb.ReportedFailure | None:
         """The task's failures since its last success."""
-        return next((each for each in self.state.failures if each.task == task), None)
+        return next((failure for failure in self.state.failures if failure.task == task), None)
 
 
 def is_reporting(broker: ReportedBroker) -> bool:
@@ -47,19 +47,25 @@ def replicas_of(broker: ReportedBroker) -> Iterator[Replica]:
 def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Replica]:
     """By topic id and partition, for the reporting brokers of one cluster. While leadership moves, the newer epoch counts."""
     led = (
-        each
+        replica
         for broker in filter(is_reporting, brokers)
-        for each in replicas_of(broker)
-        if each.state.HasField("led")
+        for replica in replicas_of(broker)
+        if replica.state.HasField("led")
     )
-    ordered = sorted(led, key=lambda each: (each.state.led.leader_epoch, -each.broker.age_ms))
-    return {(each.topic.topic_id, each.state.partition): each for each in ordered}
+    ordered = sorted(
+        led, key=lambda replica: (replica.state.led.leader_epoch, -replica.broker.age_ms)
+    )
+    return {(replica.topic.topic_id, replica.state.partition): replica for replica in ordered}
 
 
 def missed_brokers(brokers: Sequence[ReportedBroker]) -> list[ReportedBroker]:
     """The silent brokers of one cluster. One that left without replicas is not missed while others run."""
     runs = any(map(is_reporting, brokers))
-    return [each for each in brokers if not is_reporting(each) and (each.report.topics or not runs)]
+    return [
+        broker
+        for broker in brokers
+        if not is_reporting(broker) and (broker.report.topics or not runs)
+    ]
 
 
 def broker_name(cluster_id: str, broker_id: int) -> str:
@@ -110,23 +116,25 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
                 f" `aquifer kafka forget {shell_arguments(owner)}`",
             )
     troubled = [
-        each for each in replicas_of(broker) if each.state.loading_ms or each.state.failures
+        replica
+        for replica in replicas_of(broker)
+        if replica.state.loading_ms or replica.state.failures
     ]
-    if slow := [each.name for each in troubled if each.state.loading_ms > _SLOW_LOAD_MS]:
+    if slow := [replica.name for replica in troubled if replica.state.loading_ms > _SLOW_LOAD_MS]:
         yield FindingCode.PARTITION_NOT_LOADED.found(
             name,
             f"{name} cannot load the segment metadata of {len(slow)} of its partitions",
             "they are neither copied nor read from the bucket. The broker's log has the cause",
             slow,
         )
-    for each in troubled:
-        if failure := each.failure(pb.KAFKA_TASK_READ):
-            topic_name, number = each.name
+    for replica in troubled:
+        if failure := replica.failure(pb.KAFKA_TASK_READ):
+            topic_name, number = replica.name
             yield FindingCode.OFFSETS_UNREADABLE.found(
                 f"{topic_name}-{number}",
                 f"{name} cannot read a segment of {topic_name}-{number}: {failure.error or failure.reason}",
                 f"run `aquifer scrub {shell_arguments(topic_name, number)}`",
-                [each.name],
+                [replica.name],
             )
     if report.deletion_error:
         yield FindingCode.TIERING_FAILING.found(

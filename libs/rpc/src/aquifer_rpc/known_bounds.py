@@ -26,7 +26,7 @@ def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds
         end_offset=known.end_offset,
         leader_epoch=known.leader_epoch,
         basis=known.basis,
-        losses=[pb.BoundLoss(**each._asdict()) for each in known.losses],
+        losses=[pb.BoundLoss(**loss._asdict()) for loss in known.losses],
     )
 
 
@@ -35,13 +35,13 @@ def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
     try:
         losses = tuple(
             Loss(
-                Move(each.move),
-                each.start_offset,
-                each.end_offset,
-                each.leader_epoch,
-                each.log_start_offset,
+                Move(loss.move),
+                loss.start_offset,
+                loss.end_offset,
+                loss.leader_epoch,
+                loss.log_start_offset,
             )
-            for each in message.losses
+            for loss in message.losses
         )
         basis = Basis(message.basis)
     except ValueError as error:

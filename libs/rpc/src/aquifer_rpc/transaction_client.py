@@ -55,7 +55,7 @@ class GrpcTransactionLog:
         pages = call_stream(self._stub.ListTransactions, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(pages):
             async for page in pages:
-                yield [transaction_from_pb(each) for each in page.transactions]
+                yield [transaction_from_pb(transaction) for transaction in page.transactions]
 
     async def expire(self, updated_before_ms: int) -> None:
         request = pb.ExpireTransactionsRequest(updated_before_ms=updated_before_ms)
@@ -88,7 +88,7 @@ class GrpcTransactionLog:
             "partitions",
             _DEADLINE_S,
         )
-        return {(each.topic, each.partition) for each in pending}
+        return {(partition.topic, partition.partition) for partition in pending}
 
 
 def _found(

@@ -104,7 +104,7 @@ class CoordinatorClient:
         """Callers share a lookup, so they do not wait for one failure after another."""
         if not self._is_current:
             shards = (await self._store.describe()).shards
-            address = next((each.address for each in shards if each.shard == self._shard), "")
+            address = next((shard.address for shard in shards if shard.shard == self._shard), "")
             if not address:
                 raise UnavailableError(
                     f"no coordinator owns shard {self._shard}; start aquifer-coordinator"

@@ -33,7 +33,7 @@ class GrpcJournalMirror:
         request = pb.ListMirrorObjectsRequest(cluster_id=self._cluster_id)
         pages = call_stream(self._stub.ListMirrorObjects, request, deadline_s=_LIST_DEADLINE_S)
         async with aclosing(pages):
-            return [mirror_object_from_pb(each) async for page in pages for each in page.names]
+            return [mirror_object_from_pb(name) async for page in pages for name in page.names]
 
     async def get(self, name: MirrorObject) -> bytes:
         request = pb.GetMirrorObjectRequest(
@@ -56,4 +56,4 @@ class GrpcJournalMirror:
             cluster_id=self._cluster_id, names=map(mirror_object_to_pb, names), allow_partial=True
         )
         response = await call_unary(self._stub.DeleteMirrorObjects, request)
-        return {mirror_object_from_pb(each.name): each.cause for each in response.failures}
+        return {mirror_object_from_pb(failure.name): failure.cause for failure in response.failures}

@@ -70,8 +70,8 @@ class GrpcJournalStore:
         responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
         async with aclosing(responses):
             async for response in responses:
-                for each in decode_rounds(response.round):
-                    yield each
+                for journal_round in decode_rounds(response.round):
+                    yield journal_round
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys)
@@ -79,14 +79,14 @@ class GrpcJournalStore:
             self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
         )
         async with aclosing(responses):
-            return convert.logs_from_pb([each async for page in responses for each in page.logs])
+            return convert.logs_from_pb([log async for page in responses for log in page.logs])
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
         request = pb.GetChunksRequest(
             offsets=(pb.LogOffset(key=key, offset=offset) for key, offset in offsets.items())
         )
         response = await call_unary(self._stub.GetChunks, request, deadline_s=_DEADLINE_S)
-        return [convert.chunk_from_pb(each) for each in response.chunks]
+        return [convert.chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         def part() -> pb.PutCheckpointRequest:
@@ -112,5 +112,5 @@ class GrpcJournalStore:
         response = await call_unary(self._stub.DescribeEpochUse, pb.DescribeEpochUseRequest())
         if not response.cluster_id:
             return None
-        used = frozenset((each.first, each.last) for each in response.used)
+        used = frozenset((used.first, used.last) for used in response.used)
         return EpochUse(cluster_id=response.cluster_id, floor=response.floor, used=used)

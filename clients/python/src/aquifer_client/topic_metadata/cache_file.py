@@ -18,7 +18,7 @@ logger = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 _UNUSABLE: Final = tuple(
-    f"SQLITE_{each}" for each in ("BUSY", "CANTOPEN", "FULL", "IOERR", "READONLY")
+    f"SQLITE_{name}" for name in ("BUSY", "CANTOPEN", "FULL", "IOERR", "READONLY")
 )
 _PRAGMAS: Final = (
     "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"

@@ -162,7 +162,7 @@ class CommandLog:
         self, source_in: Callable[[TopicInfo], int], commands: Sequence[Command]
     ) -> None:
         records = _records(commands)
-        outcomes = [self._outcomes.setdefault(each.key, []) for each in records]
+        outcomes = [self._outcomes.setdefault(record.key, []) for record in records]
 
         async def attempt(topic: TopicInfo) -> None:
             source = source_in(topic)
@@ -175,8 +175,8 @@ class CommandLog:
         try:
             await self._retry(attempt)
         finally:
-            for each in records:
-                del self._outcomes[each.key]
+            for record in records:
+                del self._outcomes[record.key]
         for first, *_ in outcomes:
             if first is not None:
                 raise first
@@ -219,15 +219,15 @@ class CommandLog:
             return
         every_source = range(len(topic.partitions))
         if state_of(topic) is TopicState.NEW:
-            await gather_all(self._initialize(topic, each) for each in every_source)
+            await gather_all(self._initialize(topic, source) for source in every_source)
             request = ActivateMetadataTopicRequest(topic_id=str(topic.topic_id))
             await call_unary(self._service.ActivateMetadataTopic, request)
             await self._kafka.refresh()
         elif state_of(topic) is self.state:
             sources = self._behind.intersection(every_source) | {
-                _source(topic, each) for each in self.assigned
+                _source(topic, tip) for tip in self.assigned
             }
-            await gather_all(self._sync(topic, each) for each in sources)
+            await gather_all(self._sync(topic, source) for source in sources)
 
     async def _initialize(self, topic: TopicInfo, source: int) -> None:
         await self._sync(topic, source)

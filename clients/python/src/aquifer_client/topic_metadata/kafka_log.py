@@ -67,7 +67,9 @@ class KafkaLog:
                 self._service.DescribeMetadataTopic, DescribeMetadataTopicRequest()
             )
             self.topic = topic_from_pb(response.topic) if response.HasField("topic") else None
-            self._brokers = {each.broker_id: broker_from_pb(each) for each in response.brokers}
+            self._brokers = {
+                broker.broker_id: broker_from_pb(broker) for broker in response.brokers
+            }
 
     async def end_offset(self, partition: int) -> int:
         """The high watermark at some time during the call. A new leader withholds it until it is current (KIP-207)."""
@@ -103,7 +105,7 @@ class KafkaLog:
 
     async def close(self) -> None:
         """Close all connections."""
-        if closing := [each.close() for each in self._connections.values()]:
+        if closing := [connection.close() for connection in self._connections.values()]:
             await asyncio.wait(closing, timeout=1.0)
 
     @property
@@ -116,9 +118,16 @@ class KafkaLog:
             raise not_ready(f"its partition {partition} has no leader")
         broker, listener = self._brokers[info.leader], self._config.listener
         if listener is None and (servers := self._config.bootstrap_servers):
-            endpoints = (each for known in self._brokers.values() for each in known.endpoints)
+            endpoints = (
+                endpoint for known in self._brokers.values() for endpoint in known.endpoints
+            )
             listener = next(
-                (each.listener for each in endpoints if f"{each.host}:{each.port}" in servers), ""
+                (
+                    endpoint.listener
+                    for endpoint in endpoints
+                    if f"{endpoint.host}:{endpoint.port}" in servers
+                ),
+                "",
             )
         endpoint = broker.endpoints[0] if listener is None else broker.endpoint(listener)
         if endpoint is None:
@@ -131,10 +140,10 @@ class KafkaLog:
     async def _list_offsets(
         self, address: _Address, partitions: Sequence[int]
     ) -> list[tuple[int, int]]:
-        topics = [(self._name, [(each, _LATEST) for each in set(partitions)])]
+        topics = [(self._name, [(partition, _LATEST) for partition in set(partitions)])]
         results = await self._send(address, OffsetRequest(_CONSUMER, 0, topics))
         found = {partition: (code, offset) for partition, code, _, offset in results}
-        return [found[each] for each in partitions]
+        return [found[partition] for partition in partitions]
 
     async def _send(self, address: _Address, request: Any) -> Any:
         """Return the response's partitions."""

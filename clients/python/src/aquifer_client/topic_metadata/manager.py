@@ -145,7 +145,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
         listing = self.list_remote_log_segments(topic_id_partition, leader_epoch)
-        return sum([each.segment_size_bytes async for each in listing])
+        return sum([segment.segment_size_bytes async for segment in listing])
 
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int

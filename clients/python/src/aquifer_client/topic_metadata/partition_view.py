@@ -164,8 +164,8 @@ class PartitionView:
             "SELECT history FROM event INDEXED BY event_by_subject WHERE subject = ? AND part = ? ORDER BY id",
             (self._subject(segment_id), self._id),
         )
-        events = (pb.SegmentEvent.FromString(_verified(each)) for (each,) in rows)
-        return [convert.segment_event_from_pb(each, segment_id) for each in events]
+        events = (pb.SegmentEvent.FromString(_verified(blob)) for (blob,) in rows)
+        return [convert.segment_event_from_pb(event, segment_id) for event in events]
 
     def changes(self, after_version: int) -> tuple[list[PartitionChange], int]:
         """A page of changes and the version to continue from; after 0, those that make up the present state."""
@@ -174,13 +174,13 @@ class PartitionView:
             rows = self._sql(
                 f"{query} ORDER BY version LIMIT {PAGE_SIZE}", (self._id, after_version)
             )
-            changes = [_change(each) for (each,) in rows]
+            changes = [_change(blob) for (blob,) in rows]
             return changes, changes[-1].version if changes else after_version
         rows = self._sql(
             "SELECT change, max(version) FROM event WHERE part = ? GROUP BY subject ORDER BY 2",
             (self._id,),
         )
-        return list(filter(self._is_present, (_change(each) for each, _ in rows))), self.version
+        return list(filter(self._is_present, (_change(blob) for blob, _ in rows))), self.version
 
     def _is_present(self, change: PartitionChange) -> bool:
         if change.segment is not None:

@@ -122,8 +122,8 @@ class _Writer(PartitionView):
         if state is before:
             return
         while self.is_deleted and (page := self.page()):
-            for each in page:
-                self._store(each.state, replace(each, state=_DELETED), "partition deleted")
+            for segment in page:
+                self._store(segment.state, replace(segment, state=_DELETED), "partition deleted")
         # The record of FINISHED is missing if its writer crashed and tiering was then enabled again.
         was_started = before is RemotePartitionDeleteState.DELETE_PARTITION_STARTED
         if self.is_deleted or (was_started and not self.page()):

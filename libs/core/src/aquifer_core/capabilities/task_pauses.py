@@ -94,7 +94,7 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
                 f"{name} must have at most {_MOST_CHARACTERS} characters and no NUL",
                 metadata={"field": name},
             )
-    topics = [each if isinstance(each, str) else each.topic for each in set(targets)]
+    topics = [target if isinstance(target, str) else target.topic for target in set(targets)]
     check_topic_names(*topics)
     each_bytes = PAUSE_OVERHEAD_BYTES + len((paused_by + reason).encode(errors="replace"))
     TASK_PAUSES.check(sum(each_bytes + len(topic) for topic in topics))

@@ -50,7 +50,7 @@ class HandOver:
             "topic_id": str(self.topic_id),
             "topic": self.topic,
             "configs": dict(self.configs),
-            "logs": [each._asdict() for each in self.logs],
+            "logs": [log._asdict() for log in self.logs],
         }
         return gzip.compress(json.dumps(document).encode(), mtime=0)
 
@@ -72,8 +72,8 @@ class HandOver:
                 topic=str(document["topic"]),
                 configs={key: str(value) for key, value in dict(document["configs"]).items()},
                 logs=[
-                    SealedLog(*(int(each[name]) for name in SealedLog._fields))
-                    for each in document["logs"]
+                    SealedLog(*(int(log[name]) for name in SealedLog._fields))
+                    for log in document["logs"]
                 ],
             )
         except (zlib.error, ValueError, LookupError, TypeError, AquiferError) as error:
@@ -82,6 +82,9 @@ class HandOver:
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
     """Each partition as of its last attempt. Within one version, a log's bounds only rise."""
-    logs = [(each, log) for each in hand_overs for log in each.logs]
+    logs = [(hand_over, log) for hand_over in hand_overs for log in hand_over.logs]
     logs.sort(key=lambda pair: (pair[0].version, pair[1]))
-    return {TopicIdPartition(each.topic_id, each.topic, log.partition): log for each, log in logs}
+    return {
+        TopicIdPartition(hand_over.topic_id, hand_over.topic, log.partition): log
+        for hand_over, log in logs
+    }

@@ -80,7 +80,7 @@ class AclIndex:
             *self._topic_samples.get(_ANY_USER, ()),
         )
         return any(
-            self.allows(principal, host, operation, ResourceType.TOPIC, each) for each in names
+            self.allows(principal, host, operation, ResourceType.TOPIC, name) for name in names
         )
 
     def decide(
@@ -94,17 +94,17 @@ class AclIndex:
         by_name: bool = False,
     ) -> Decision:
         """Like `allows`, with the ACLs that decide. Not cached."""
-        patterns = [(resource, PatternType.LITERAL, each) for each in {name, WILDCARD}]
+        patterns = [(resource, PatternType.LITERAL, literal) for literal in {name, WILDCARD}]
         patterns += [
-            (resource, PatternType.PREFIXED, name[:each])
-            for each in self._prefix_lengths
-            if each <= len(name)
+            (resource, PatternType.PREFIXED, name[:prefix_length])
+            for prefix_length in self._prefix_lengths
+            if prefix_length <= len(name)
         ]
-        found = [self._by_pattern[each] for each in patterns if each in self._by_pattern]
+        found = [self._by_pattern[pattern] for pattern in patterns if pattern in self._by_pattern]
         matching: list[Acl] = []
         other_hosts: list[Acl] = []
-        for by_principal, each in itertools.product(found, {principal, _ANY_USER}):
-            for acl in by_principal.get(each, ()):
+        for by_principal, user in itertools.product(found, {principal, _ANY_USER}):
+            for acl in by_principal.get(user, ()):
                 if _covers(acl, operation):
                     (matching if _matches_host(acl.host, host) else other_hosts).append(acl)
         if any(acl.permission_type != Permission.ALLOW for acl in matching):

@@ -45,7 +45,9 @@ def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDe
         and configs.get("remote.storage.enable", "").strip().lower() != "true"
     ):
         return False
-    policy = next((each.value for each in defaults if each.key == "cleanup.policy"), "delete")
+    policy = next(
+        (default.value for default in defaults if default.key == "cleanup.policy"), "delete"
+    )
     return ("compact" if key in _OF_COMPACTION else "delete") in configs.get(
         "cleanup.policy", policy
     )

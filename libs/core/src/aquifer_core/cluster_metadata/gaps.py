@@ -28,24 +28,24 @@ def offsets_text(offsets: range) -> str:
 def merged(ranges: Iterable[range]) -> list[range]:
     """The same offsets in the fewest ranges, in order. Takes linear time if the ranges are in order."""
     result: list[range] = []
-    for each in sorted(filter(None, ranges), key=attrgetter("start")):
-        if not result or each.start > result[-1].stop:
-            result.append(each)
-        elif each.stop > result[-1].stop:
-            result[-1] = range(result[-1].start, each.stop)
+    for offsets in sorted(filter(None, ranges), key=attrgetter("start")):
+        if not result or offsets.start > result[-1].stop:
+            result.append(offsets)
+        elif offsets.stop > result[-1].stop:
+            result[-1] = range(result[-1].start, offsets.stop)
     return result
 
 
 def without(wanted: Iterable[range], held: Iterable[range]) -> list[range]:
     """The wanted offsets that are not held."""
     missing, remaining = [], deque(merged(held))
-    for each in merged(wanted):
-        start = each.start
-        while remaining and remaining[0].start < each.stop:
+    for offsets in merged(wanted):
+        start = offsets.start
+        while remaining and remaining[0].start < offsets.stop:
             missing.append(range(start, remaining[0].start))
             start = max(start, remaining[0].stop)
-            if start > each.stop:
+            if start > offsets.stop:
                 break
             remaining.popleft()
-        missing.append(range(start, each.stop))
+        missing.append(range(start, offsets.stop))
     return list(filter(None, missing))

@@ -60,7 +60,7 @@ class PartitionSnapshot:
 
 def find_metadata_topic(topics: Iterable[TopicInfo]) -> TopicInfo | None:
     """The cluster's metadata topic, in any state."""
-    return next((each for each in topics if STATE_CONFIG in each.configs), None)
+    return next((topic for topic in topics if STATE_CONFIG in topic.configs), None)
 
 
 def state_of(topic: TopicInfo | None) -> TopicState:

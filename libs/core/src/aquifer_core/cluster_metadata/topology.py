@@ -73,12 +73,14 @@ class BrokerInfo:
 
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""
-        return next((each for each in self.endpoints if each.listener == listener), None)
+        return next(
+            (endpoint for endpoint in self.endpoints if endpoint.listener == listener), None
+        )
 
 
 def are_all_stateless(brokers: Collection[BrokerInfo]) -> bool:
     """Whether these are the brokers of a cluster in which topics are coordinated by default."""
-    return bool(brokers) and all(each.is_stateless for each in brokers)
+    return bool(brokers) and all(broker.is_stateless for broker in brokers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -129,13 +131,15 @@ class PartitionInfo:
     @property
     def adding_replicas(self) -> tuple[int, ...]:
         """Replicas that an ongoing reassignment adds."""
-        return tuple(each for each in self.target_replicas if each not in self.original_replicas)
+        return tuple(
+            replica for replica in self.target_replicas if replica not in self.original_replicas
+        )
 
     @property
     def removing_replicas(self) -> tuple[int, ...]:
         """Replicas that an ongoing reassignment removes."""
         kept = self.target_replicas or self.replicas
-        return tuple(each for each in self.replicas if each not in kept)
+        return tuple(replica for replica in self.replicas if replica not in kept)
 
     @property
     def replication_factor(self) -> int:
@@ -157,7 +161,9 @@ class TopicInfo:
         """A partition by its number."""
         if 0 <= number < len(self.partitions) and self.partitions[number].partition == number:
             return self.partitions[number]
-        return next((each for each in self.partitions if each.partition == number), None)
+        return next(
+            (partition for partition in self.partitions if partition.partition == number), None
+        )
 
     def id_of(self, number: int) -> TopicIdPartition:
         """The full identity of a partition."""

@@ -13,19 +13,19 @@ from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerIn
 def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:
     """The live brokers that can serve a kind of topic. Those that have withdrawn count only if all have."""
     live = [
-        each
-        for each in brokers
-        if each.alive and (not coordinated or COORDINATED_FEATURE in each.features)
+        broker
+        for broker in brokers
+        if broker.alive and (not coordinated or COORDINATED_FEATURE in broker.features)
     ]
-    return [each for each in live if not each.is_withdrawn] or live
+    return [broker for broker in live if not broker.is_withdrawn] or live
 
 
 def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int, ...]]:
     """The ids of those that have a rack and the listener."""
     zones: dict[str, list[int]] = {}
-    for each in brokers:
-        if each.rack and each.endpoint(listener):
-            zones.setdefault(each.rack, []).append(each.broker_id)
+    for broker in brokers:
+        if broker.rack and broker.endpoint(listener):
+            zones.setdefault(broker.rack, []).append(broker.broker_id)
     return {zone: tuple(sorted(ids)) for zone, ids in zones.items()}
 
 
@@ -37,7 +37,9 @@ def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) 
     if not brokers or partition.leader in brokers:
         return partition.leader
     name = f"{topic}/{partition.partition}".encode()
-    return max(brokers, key=lambda each: blake2b(b"%d/%s" % (each, name), digest_size=8).digest())
+    return max(
+        brokers, key=lambda broker_id: blake2b(b"%d/%s" % (broker_id, name), digest_size=8).digest()
+    )
 
 
 def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
@@ -46,7 +48,9 @@ def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
     Rendezvous hashing keeps the choice stable. Diskless partitions of one leader have the same
     followers, so they go to one broker per zone, whose files then need few commit requests.
     """
-    candidates = [each for each in partition.isr if each in brokers]
+    candidates = [replica for replica in partition.isr if replica in brokers]
     if not candidates or partition.leader in candidates:
         return partition.leader
-    return max(candidates, key=lambda each: blake2b(b"%d/%d" % (partition.leader, each)).digest())
+    return max(
+        candidates, key=lambda replica: blake2b(b"%d/%d" % (partition.leader, replica)).digest()
+    )

@@ -134,7 +134,7 @@ def parse_all(definitions: Iterable[Definition], properties: Mapping[str, str]) 
     Raises:
         InvalidConfigurationError: a value is invalid, or a key and its alias contradict each other.
     """
-    return {each.name: _value(each, properties) for each in definitions}
+    return {definition.name: _value(definition, properties) for definition in definitions}
 
 
 def _value(definition: Definition, properties: Mapping[str, str]) -> Any:

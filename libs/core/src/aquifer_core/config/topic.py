@@ -355,9 +355,11 @@ _TABLE: Final = (
     ),
 )
 
-TOPIC_DEFINITIONS: Final[Mapping[str, Definition]] = {each.name: each for each in _TABLE}
+TOPIC_DEFINITIONS: Final[Mapping[str, Definition]] = {
+    definition.name: definition for definition in _TABLE
+}
 
-DEFAULT_PROPERTIES: Final = frozenset(name for each in _TABLE for name in each.synonyms)
+DEFAULT_PROPERTIES: Final = frozenset(name for definition in _TABLE for name in definition.synonyms)
 """The broker properties that set defaults of topic configs."""
 
 
@@ -369,7 +371,7 @@ def parse_topic_defaults(properties: Mapping[str, str]) -> dict[str, Any]:
     """
     defaults = {}
     for key, definition in TOPIC_DEFINITIONS.items():
-        name = next((each for each in definition.synonyms if each in properties), None)
+        name = next((synonym for synonym in definition.synonyms if synonym in properties), None)
         if name is not None:
             defaults[key] = definition.parse(properties[name], name)
             if key.endswith(".ms") and defaults[key] > 0:

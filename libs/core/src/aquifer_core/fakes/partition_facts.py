@@ -80,16 +80,18 @@ class PartitionFacts:
         """The partition's summary."""
         listed = self.listed()
         ages = [
-            each.max_timestamp_ms if each.max_timestamp_ms >= 0 else each.event_timestamp_ms
-            for each in listed
+            segment.max_timestamp_ms
+            if segment.max_timestamp_ms >= 0
+            else segment.event_timestamp_ms
+            for segment in listed
         ]
         return PartitionSummary(
             version=self.version,
             earliest_log_offset=self.earliest_log_offset,
             segments=len(listed),
-            unfinished_segments=sum(each.state is not _FINISHED for each in listed),
+            unfinished_segments=sum(segment.state is not _FINISHED for segment in listed),
             oldest_timestamp_ms=min(ages, default=-1),
-            highest_end_offset=max((each.end_offset for each in listed), default=-1),
+            highest_end_offset=max((segment.end_offset for segment in listed), default=-1),
             highest_offsets=dict(self.highest_offsets),
         )
 

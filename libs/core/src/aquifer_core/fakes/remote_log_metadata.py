@@ -183,13 +183,18 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             return SegmentRun(segments=(), may_have_transactions=False)
         chain = [(start, end, known.metadata) for start, end, known in entries[first:]]
         finished = [
-            each for each in partition.listed() if each.state is _State.COPY_SEGMENT_FINISHED
+            segment
+            for segment in partition.listed()
+            if segment.state is _State.COPY_SEGMENT_FINISHED
         ]
-        later = [each for each in finished if max(each.segment_leader_epochs) > leader_epoch]
+        later = [
+            segment for segment in finished if max(segment.segment_leader_epochs) > leader_epoch
+        ]
         return SegmentRun(
             segments=tuple(trimmed_run(chain, offset, max_bytes)),
             may_have_transactions=not all(
-                each.txn_index_empty for each in (*later, *(segment for _, _, segment in chain))
+                segment.txn_index_empty
+                for segment in (*later, *(segment for _, _, segment in chain))
             ),
         )
 
@@ -284,7 +289,9 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
             self._pauses.pop(target, None)
 
     async def list_task_pauses(self) -> AsyncIterator[TaskPause]:
-        for pause in sorted(self._pauses.values(), key=lambda each: (each.topic, str(each.target))):
+        for pause in sorted(
+            self._pauses.values(), key=lambda pause: (pause.topic, str(pause.target))
+        ):
             yield pause
 
     async def on_partition_leadership_changes(

@@ -62,12 +62,12 @@ class KnownBounds(NamedTuple):
 
     def accepted(self) -> "KnownBounds":
         """After an operator has accepted the losses."""
-        risen = (each.end_offset for each in self.losses if each.move is Move.START_ROSE)
+        risen = (loss.end_offset for loss in self.losses if loss.move is Move.START_ROSE)
         return self._replace(start_offset=max([self.start_offset, *risen]), losses=())
 
     def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
         """One for each loss."""
-        return (_finding(where, each) for each in self.losses)
+        return (_finding(where, loss) for loss in self.losses)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,15 +102,15 @@ def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
 
 def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     """Every later leader begins at or after a high watermark, so its lineage shows a fall even after producers have passed it."""
-    back = [each for each in known.losses if each.move in _FALLS and _is_back(each, seen)]
-    losses = [each for each in known.losses if each not in back]
-    start = max([known.start_offset, *(each.log_start_offset for each in back)])
+    back = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
+    losses = [loss for loss in known.losses if loss not in back]
+    start = max([known.start_offset, *(loss.log_start_offset for loss in back)])
     kept = seen.end_of(known.leader_epoch)
     # A declared start was committed too, even if no audit has seen the log since.
     reached = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
-    if without([range(kept, reached)], (each.offsets for each in seen.gaps)):
+    if without([range(kept, reached)], (gap.offsets for gap in seen.gaps)):
         move = Move.END_FELL_BY_ELECTION if seen.allows_unclean_election else Move.END_FELL
-        if len(falls := [each for each in losses if each.move in _FALLS]) >= _KEPT_FALLS:
+        if len(falls := [loss for loss in losses if loss.move in _FALLS]) >= _KEPT_FALLS:
             losses.remove(falls[-1])
         losses.append(Loss(move, kept, reached, known.leader_epoch, start))
         if kept < start:
@@ -130,11 +130,11 @@ def _with_start(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     ended = {Move.START_ROSE} | (
         set() if seen.is_expiration_paused else {Move.START_ROSE_IN_REBUILD}
     )
-    losses = [each for each in known.losses if each.move not in ended]
+    losses = [loss for loss in known.losses if loss.move not in ended]
     start, basis = known.start_offset, known.basis
-    accepted = (each.offsets for each in seen.gaps if each.accepted)
+    accepted = (gap.offsets for gap in seen.gaps if gap.accepted)
     risen = without([range(start, seen.start_offset)], accepted)
-    if basis is Basis.DECLARED or any(each.move is Move.START_ROSE for each in known.losses):
+    if basis is Basis.DECLARED or any(loss.move is Move.START_ROSE for loss in known.losses):
         start = risen[0].start if risen else max(start, seen.start_offset)
         if risen:
             losses.append(Loss(Move.START_ROSE, start, risen[-1].stop))

@@ -68,8 +68,8 @@ class Unaccounted(NamedTuple):
 
 def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
     """Takes time linear in the segments, if they are in order."""
-    accepted = [each.offsets for each in evidence.gaps if each.accepted]
-    reported = [each.offsets for each in evidence.gaps if not each.accepted]
+    accepted = [gap.offsets for gap in evidence.gaps if gap.accepted]
+    reported = [gap.offsets for gap in evidence.gaps if not gap.accepted]
     holes = without([evidence.tiered], _in_lineage(evidence))
     return Unaccounted(
         without([*holes, *reported], accepted), without([evidence.journaled], evidence.chunks)

@@ -127,4 +127,4 @@ class Finding:
 
 def errors_first(findings: Iterable[Finding]) -> list[Finding]:
     """Each once, and otherwise in order."""
-    return sorted(dict.fromkeys(findings), key=lambda each: not each.is_error)
+    return sorted(dict.fromkeys(findings), key=lambda finding: not finding.is_error)

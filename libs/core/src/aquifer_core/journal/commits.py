@@ -67,7 +67,7 @@ class EndRequest(NamedTuple):
 
 def encode_commits(commits: Iterable[Commit]) -> bytes:
     """The field of a request."""
-    return b"".join([_COMMIT.pack(*each) for each in commits])
+    return b"".join([_COMMIT.pack(*commit) for commit in commits])
 
 
 def decode_commits(data: bytes) -> list[Commit]:
@@ -79,7 +79,7 @@ def decode_commits(data: bytes) -> list[Commit]:
 
 def encode_results(results: Iterable[Result]) -> bytes:
     """The field of a response."""
-    return b"".join([_RESULT.pack(*each) for each in results])
+    return b"".join([_RESULT.pack(*result) for result in results])
 
 
 def decode_results(data: bytes) -> list[Result]:

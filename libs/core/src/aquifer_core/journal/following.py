@@ -63,8 +63,8 @@ def decode_positions(data: bytes) -> list[Position]:
             f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
         )
     return [
-        Position(each[0], each[1], each[2], Bounds._make(each[4:]) if each[3] else None)
-        for each in _POSITION.iter_unpack(data)
+        Position(fields[0], fields[1], fields[2], Bounds._make(fields[4:]) if fields[3] else None)
+        for fields in _POSITION.iter_unpack(data)
     ]
 
 

@@ -49,8 +49,8 @@ class Round(NamedTuple):
 
     def entries(self) -> Iterator[tuple[LogKey, bytes]]:
         """Its entries in order, each with the key of its log."""
-        for each in split_entries(self.data[_HEADER.size :], KEY_BYTES):
-            yield LogKey(each[:KEY_BYTES]), each[KEY_BYTES:]
+        for entry in split_entries(self.data[_HEADER.size :], KEY_BYTES):
+            yield LogKey(entry[:KEY_BYTES]), entry[KEY_BYTES:]
 
 
 def decode_rounds(data: bytes) -> Sequence[Round]:

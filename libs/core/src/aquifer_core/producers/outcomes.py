@@ -29,11 +29,11 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
         CorruptIndexError: It is corrupt.
     """
     found = defaultdict(list)
-    for each in decode_producers(snapshot):
-        if (first := each.entry.current_txn_first_offset) >= 0:
-            found[each.committed].append(
+    for producer in decode_producers(snapshot):
+        if (first := producer.entry.current_txn_first_offset) >= 0:
+            found[producer.committed].append(
                 AbortedTransaction(
-                    producer_id=each.entry.producer_id,
+                    producer_id=producer.entry.producer_id,
                     first_offset=first,
                     last_offset=end_offset + 1,
                     last_stable_offset=-1,
@@ -45,6 +45,6 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
 def distinct_transactions(entries: Iterable[AbortedTransaction]) -> list[AbortedTransaction]:
     """The first entry of each transaction, by first offset."""
     found: dict[tuple[int, int], AbortedTransaction] = {}
-    for each in entries:
-        found.setdefault((each.first_offset, each.producer_id), each)
+    for entry in entries:
+        found.setdefault((entry.first_offset, entry.producer_id), entry)
     return [found[key] for key in sorted(found)]

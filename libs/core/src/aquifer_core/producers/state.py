@@ -218,10 +218,10 @@ class ProducerState:
 
         Goes by offset, which a client cannot choose. Transactional producers, whose epochs fence, go last.
         """
-        idle = [each for each in self._entries.values() if each.txn_first_offset is None]
-        idle.sort(key=lambda each: (each.coordinator_epoch >= 0, each.last_offset))
-        for each in idle[: len(self._entries) - PRODUCERS_PER_PARTITION.most * 9 // 10]:
-            del self._entries[each.producer_id]
+        idle = [entry for entry in self._entries.values() if entry.txn_first_offset is None]
+        idle.sort(key=lambda entry: (entry.coordinator_epoch >= 0, entry.last_offset))
+        for entry in idle[: len(self._entries) - PRODUCERS_PER_PARTITION.most * 9 // 10]:
+            del self._entries[entry.producer_id]
 
     def _end_transaction(
         self, entry: ProducerEntry, marker: EndTxnMarker, marker_offset: int

@@ -23,7 +23,7 @@ __all__ = [
 
 def lineage_entries(lineage: Mapping[int, int]) -> tuple[LeaderEpochEntry, ...]:
     """The entries of a map of leader epoch -> start offset, ascending."""
-    return tuple(LeaderEpochEntry(*each) for each in sorted(lineage.items()))
+    return tuple(LeaderEpochEntry(*pair) for pair in sorted(lineage.items()))
 
 
 def first_difference(
@@ -33,7 +33,7 @@ def first_difference(
     last_offset: int,
 ) -> int | None:
     """The first offset of a range, both ends inclusive, that two lineages wrote in different epochs; None when there is none."""
-    starts = {each.start_offset for each in (*one, *other)}
+    starts = {entry.start_offset for entry in (*one, *other)}
     borders = sorted(start for start in starts if first_offset < start <= last_offset)
     epochs, others = LeaderEpochCache(one), LeaderEpochCache(other)
     for offset in (first_offset, *borders):

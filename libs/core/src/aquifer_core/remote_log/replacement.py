@@ -36,20 +36,20 @@ def check_inputs(
         InvalidRequestError: The output does not have exactly their offsets and leader epochs (INVALID_SEGMENT).
     """
     name = f"segment {output.segment_id.id}"
-    if {each.segment_id.id for each in overlapping} != set(input_ids):
+    if {segment.segment_id.id for segment in overlapping} != set(input_ids):
         raise ConcurrentUpdateError(
             f"{name} cannot replace offsets {output.start_offset}-{output.end_offset},"
             " because their segments have changed; list them again"
         )
     lineage, reached = lineage_entries(output.segment_leader_epochs), output.start_offset
-    for each in sorted(overlapping, key=attrgetter("start_offset")):
-        if not output.start_offset <= each.start_offset <= reached:
+    for segment in sorted(overlapping, key=attrgetter("start_offset")):
+        if not output.start_offset <= segment.start_offset <= reached:
             raise _invalid(f"{name} does not start with its inputs, or they have a gap")
-        if valid_until(each, lineage, each.start_offset) != each.end_offset:
-            raise _invalid(f"{name} has other leader epochs than its input {each.segment_id.id}")
-        if each.is_compacted and not output.is_compacted:
+        if valid_until(segment, lineage, segment.start_offset) != segment.end_offset:
+            raise _invalid(f"{name} has other leader epochs than its input {segment.segment_id.id}")
+        if segment.is_compacted and not output.is_compacted:
             raise _invalid(f"{name} is not marked as compacted, but its input is")
-        reached = max(reached, each.end_offset + 1)
+        reached = max(reached, segment.end_offset + 1)
     if reached != output.end_offset + 1:
         raise _invalid(f"{name} ends at offset {output.end_offset}, its inputs at {reached - 1}")
 
@@ -61,19 +61,21 @@ def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[Kafka
     and could be committed only while that was the newest. So the newest wins, and whatever it touches is dropped whole.
     """
     kept, rewritten, losers = _Offsets(), _Offsets(), []
-    for each in sorted(segments, key=lambda each: (-each.generation, each.segment_id.id.raw)):
-        if rewritten.overlap(each):
-            losers.append(each)
+    for segment in sorted(
+        segments, key=lambda segment: (-segment.generation, segment.segment_id.id.raw)
+    ):
+        if rewritten.overlap(segment):
+            losers.append(segment)
             continue
-        kept.add(each)
-        if each.generation:
-            rewritten.add(each)
+        kept.add(segment)
+        if segment.generation:
+            rewritten.add(segment)
     outdated = set()
-    for each in losers:
-        if kept.contain(each):
-            outdated.add(each.segment_id.id)
+    for loser in losers:
+        if kept.contain(loser):
+            outdated.add(loser.segment_id.id)
         else:  # what replaced the rest of it has expired, or is lost
-            kept.add(each)
+            kept.add(loser)
     return outdated
 
 
@@ -93,10 +95,10 @@ def has_outlived(
     if segment.rewrite is None or segment.rewrite.compacted_below <= segment.end_offset:
         return True
     return any(
-        segment.generation < each.generation <= erased_after
-        and each.start_offset <= segment.end_offset
-        and segment.start_offset <= each.end_offset
-        for each in outputs
+        segment.generation < output.generation <= erased_after
+        and output.start_offset <= segment.end_offset
+        and segment.start_offset <= output.end_offset
+        for output in outputs
     )
 
 

@@ -12,7 +12,9 @@ def escaped(text: str) -> str:
     """
     if text.isprintable():
         return text
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+    return "".join(
+        character if character.isprintable() else ascii(character)[1:-1] for character in text
+    )
 
 
 def escaped_lines(text: str, indent: str = "") -> str:
@@ -36,7 +38,7 @@ def shell_word(text: str) -> str:
         return shlex.quote(text)
     data = text.encode(errors="surrogateescape")
     plain = set(range(0x20, 0x7F)) - set(b"\\'!")
-    return "$'" + "".join(chr(each) if each in plain else f"\\x{each:02x}" for each in data) + "'"
+    return "$'" + "".join(chr(byte) if byte in plain else f"\\x{byte:02x}" for byte in data) + "'"
 
 
 def shell_arguments(*values: object, options: str = "") -> str:
@@ -44,6 +46,6 @@ def shell_arguments(*values: object, options: str = "") -> str:
 
     If a value starts with a dash, as topic names and ids may, the values come last, after `--`.
     """
-    words = [shell_word(str(each)) for each in values]
-    has_dash = any(str(each).startswith("-") for each in values)
+    words = [shell_word(str(value)) for value in values]
+    has_dash = any(str(value).startswith("-") for value in values)
     return " ".join([options, "--", *words] if has_dash else [*words, options]).strip()

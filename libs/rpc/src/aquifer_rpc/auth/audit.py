@@ -54,7 +54,7 @@ def audit(*, principal: str, action: str, allowed: bool, **fields: Any) -> None:
     key = (principal, allowed)
     if key not in _budgets and len(_budgets) >= _MAX_BUDGETS:
         key = ("", allowed)
-    is_change = any("unconfirmed" not in each for each in fields.get("changes", ()))
+    is_change = any("unconfirmed" not in change for change in fields.get("changes", ()))
     text = "" if is_change else ascii(fields)
     if not allowed or (not is_change and next(_occurrences(hash((principal, action, text))))):
         if _budgets[key].delay_s():
@@ -101,7 +101,7 @@ def describe_target(request: Message) -> dict[str, Any]:
         value = getattr(request, field.name)
         if field.is_repeated:
             if value:
-                target[field.name] = [_describe(field, each) for each in value[:_MAX_ITEMS]]
+                target[field.name] = [_describe(field, element) for element in value[:_MAX_ITEMS]]
             if len(value) > _MAX_ITEMS:
                 target[f"{field.name}_count"] = len(value)
         elif not field.has_presence or request.HasField(field.name):

@@ -32,9 +32,9 @@ def per_event(changes: Iterable[Change]) -> Iterator[list[Change]]:
     """Splits changes among events, so that none is cut off."""
     some: list[Change] = []
     size = 0
-    for each in changes:
-        some.append(each)
-        if (size := size + len(repr(each))) > _EVENT_CHARACTERS:
+    for change in changes:
+        some.append(change)
+        if (size := size + len(repr(change))) > _EVENT_CHARACTERS:
             yield some
             some, size = [], 0
     if some:
@@ -67,14 +67,14 @@ def _created_topics(request: Any, response: Any) -> Iterator[Change]:
             "topic": result.name,
             "topic_id": result.topic_id,
             "partitions": len(result.topic.partitions or topic.assignments) or topic.num_partitions,
-            "configs": [config_entry(*each) for each in sorted(topic.configs.items())],
+            "configs": [config_entry(*config) for config in sorted(topic.configs.items())],
         }
 
 
 def _deleted_topics(_request: Any, response: Any) -> Iterator[Change]:
-    for each in response.results:
-        if not each.error_reason:
-            yield {"topic": each.name, "topic_id": each.topic_id}
+    for result in response.results:
+        if not result.error_reason:
+            yield {"topic": result.name, "topic_id": result.topic_id}
 
 
 def _added_partitions(request: Any, response: Any) -> Iterator[Change]:
@@ -85,11 +85,11 @@ def _added_partitions(request: Any, response: Any) -> Iterator[Change]:
 def _altered_configs(request: Any, _response: Any) -> Iterator[Change]:
     configs = [
         config_entry(
-            each.key,
-            each.value if each.HasField("value") else None,
-            _enum_name(each, "operation").removeprefix("CONFIG_OPERATION_"),
+            change.key,
+            change.value if change.HasField("value") else None,
+            _enum_name(change, "operation").removeprefix("CONFIG_OPERATION_"),
         )
-        for each in request.changes
+        for change in request.changes
     ]
     kind = _enum_name(request, "resource_type").removeprefix("CONFIG_RESOURCE_TYPE_")
     yield {"resource_type": kind, "resource_name": request.resource_name, "configs": configs}
@@ -109,13 +109,21 @@ def _changed_partitions(requested: Iterable[Any], response: Any) -> Iterable[Any
 
 
 def _elected(request: Any, response: Any) -> Iterator[Change]:
-    for each in _changed_partitions(request.partitions, response):
-        yield {"topic": each.topic, "partition": each.partition, "unclean": request.unclean}
+    for partition in _changed_partitions(request.partitions, response):
+        yield {
+            "topic": partition.topic,
+            "partition": partition.partition,
+            "unclean": request.unclean,
+        }
 
 
 def _reassigned(request: Any, response: Any) -> Iterator[Change]:
-    for each in _changed_partitions(request.reassignments, response):
-        yield {"topic": each.topic, "partition": each.partition, "replicas": list(each.replicas)}
+    for reassignment in _changed_partitions(request.reassignments, response):
+        yield {
+            "topic": reassignment.topic,
+            "partition": reassignment.partition,
+            "replicas": list(reassignment.replicas),
+        }
 
 
 def _as_requested(request: Any, _response: Any) -> Iterator[Change]:

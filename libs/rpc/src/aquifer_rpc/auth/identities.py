@@ -65,9 +65,9 @@ class Identities:
                     f"{path}: line {number}: an earlier line gives this credential another name or role; keep one"
                 )
         return cls(
-            tokens={key: each for key, each in found.items() if isinstance(key, str)},
+            tokens={key: identity for key, identity in found.items() if isinstance(key, str)},
             certificates=tuple(
-                (key, each) for key, each in found.items() if not isinstance(key, str)
+                (key, identity) for key, identity in found.items() if not isinstance(key, str)
             ),
         )
 

@@ -69,7 +69,7 @@ class Attempts:
         """
         self._attempt += 1
         await self._resolver.refresh(self._remaining_s())
-        self._queue = [each for each in self._queue if each in self._endpoints]
+        self._queue = [endpoint for endpoint in self._queue if endpoint in self._endpoints]
         if not self._queue:
             self._queue = self._endpoints.order(self._options.affinity)
         endpoint = self._queue.pop(0)

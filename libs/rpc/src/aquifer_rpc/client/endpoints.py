@@ -69,9 +69,9 @@ class Endpoints:
             ordered = [*self._endpoints[self._next :], *self._endpoints[: self._next]]
         else:
             key = affinity
-            ordered = sorted(self._endpoints, key=lambda each: _weight(each.target, key))
+            ordered = sorted(self._endpoints, key=lambda endpoint: _weight(endpoint.target, key))
         now_s = time.monotonic()
-        return sorted(ordered, key=lambda each: each.down_until_s > now_s)
+        return sorted(ordered, key=lambda endpoint: endpoint.down_until_s > now_s)
 
     def mark_down(self, endpoint: Endpoint) -> None:
         """Marks an endpoint as unavailable, so that it is tried last for a while."""

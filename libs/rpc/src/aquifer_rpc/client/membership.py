@@ -31,6 +31,6 @@ class Membership:
 
     def failed(self, error: AquiferError) -> None:
         """Takes the error of a call."""
-        for each in (self.witness, self.identity):
-            if each is not None:
-                each.failed(error)
+        for check in (self.witness, self.identity):
+            if check is not None:
+                check.failed(error)

@@ -65,7 +65,7 @@ class Resolver:
         now_s, interval_s = time.monotonic(), self._settings.dns_refresh_s
         if self._lookup is None or self._lookup.done():
             age_s = now_s - self._started_s
-            has_failed = any(each.down_until_s > self._started_s for each in self.endpoints)
+            has_failed = any(endpoint.down_until_s > self._started_s for endpoint in self.endpoints)
             if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
                 return
             if age_s > 2 * interval_s:
@@ -85,11 +85,11 @@ class Resolver:
             self._lookup.cancel()
             await asyncio.wait([self._lookup])
         await asyncio.gather(
-            *(each.channel.close(grace) for each in (*self.endpoints, *self._retired))
+            *(endpoint.channel.close(grace) for endpoint in (*self.endpoints, *self._retired))
         )
 
     async def _update_all(self) -> None:
-        for endpoint in [each for each in self._retired if not each.in_flight]:
+        for endpoint in [endpoint for endpoint in self._retired if not endpoint.in_flight]:
             await endpoint.channel.close()
             self._retired.remove(endpoint)
         await asyncio.gather(*map(self._update, self._names))
@@ -106,14 +106,14 @@ class Resolver:
         previous, name.addresses, name.is_failing = name.addresses, addresses, False
         if addresses == previous or (not previous and len(addresses) == 1):
             return
-        old = {each.target: each for each in self._by_target[name.target]}
+        old = {endpoint.target: endpoint for endpoint in self._by_target[name.target]}
         if len(addresses) == 1:
             new = [self._endpoint(name.target, None)]
         else:
             authority = f"{name.host}:{name.port}"
             new = [
-                old.pop(each) if each in old else self._endpoint(each, authority)
-                for each in addresses
+                old.pop(address) if address in old else self._endpoint(address, authority)
+                for address in addresses
             ]
         self._by_target[name.target] = new
         self._retired += old.values()
@@ -125,7 +125,7 @@ class Resolver:
         return Endpoint(target=target, channel=self._open(target, authority))
 
     def _current(self) -> list[Endpoint]:
-        return [each for group in self._by_target.values() for each in group]
+        return [endpoint for group in self._by_target.values() for endpoint in group]
 
 
 def _parse(target: str) -> _Name | None:
@@ -147,7 +147,7 @@ async def _addresses(name: _Name) -> tuple[str, ...]:
         found = await asyncio.get_running_loop().getaddrinfo(
             name.host, None, type=socket.SOCK_STREAM
         )
-        hosts = {str(each[4][0]) for each in found}
+        hosts = {str(record[4][0]) for record in found}
     chosen = [host for host in hosts if ":" not in host] or [f"[{host}]" for host in hosts]
     return tuple(sorted(f"{host}:{name.port}" for host in chosen))
 

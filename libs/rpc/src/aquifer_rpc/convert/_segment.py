@@ -129,7 +129,7 @@ def segment_metadata_from_pb(
 
 def _rewrite_from_pb(message: pb.SegmentRewrite) -> SegmentRewrite:
     return SegmentRewrite(
-        **{each.name: getattr(message, each.name) for each in fields(SegmentRewrite)}
+        **{field.name: getattr(message, field.name) for field in fields(SegmentRewrite)}
     )
 
 

@@ -25,7 +25,7 @@ def credential_to_pb(credential: ScramCredential) -> pb.ScramCredential:
 def credential_from_pb(message: pb.ScramCredential) -> ScramCredential:
     """The credential of a message."""
     return ScramCredential(
-        **{each.name: getattr(message, each.name) for each in fields(ScramCredential)}
+        **{field.name: getattr(message, field.name) for field in fields(ScramCredential)}
     )
 
 

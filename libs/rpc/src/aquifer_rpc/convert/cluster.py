@@ -49,8 +49,8 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
         incarnation=broker.incarnation,
         broker_epoch=broker.broker_epoch,
         endpoints=[
-            pb.Endpoint(listener=each.listener, host=each.host, port=each.port)
-            for each in broker.endpoints
+            pb.Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
+            for endpoint in broker.endpoints
         ],
         rack=broker.rack,
         broker_log_address=broker.broker_log_address,
@@ -70,8 +70,8 @@ def broker_from_pb(message: pb.Broker) -> BrokerInfo:
         incarnation=message.incarnation,
         broker_epoch=message.broker_epoch,
         endpoints=tuple(
-            Endpoint(listener=each.listener, host=each.host, port=each.port)
-            for each in message.endpoints
+            Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
+            for endpoint in message.endpoints
         ),
         rack=message.rack,
         broker_log_address=message.broker_log_address,
@@ -188,8 +188,8 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
         topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else KafkaUuid.ZERO,
         name=message.name,
         partitions=tuple(
-            partition_from_pb(each)
-            for each in sorted(message.partitions, key=lambda each: each.partition)
+            partition_from_pb(partition)
+            for partition in sorted(message.partitions, key=lambda partition: partition.partition)
         ),
         configs=dict(message.configs),
         gaps=tuple(map(gap_from_pb, message.gaps)),
@@ -207,7 +207,9 @@ def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
         brokers=tuple(map(broker_from_pb, content.brokers)),
         topics=tuple(map(topic_from_pb, content.topics)),
         deleted_topic_ids=tuple(map(KafkaUuid.parse, message.delta.deleted_topic_ids)),
-        broker_configs={key: dict(each.configs) for key, each in content.broker_configs.items()},
+        broker_configs={
+            key: dict(overrides.configs) for key, overrides in content.broker_configs.items()
+        },
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
         removed_broker_epoch=message.snapshot.removed_broker_epoch,

@@ -11,7 +11,7 @@ def share_state_to_pb(state: ShareState) -> pb.ShareState:
         topic_id=str(state.topic_id),
         partition=state.partition,
         start_offset=state.start_offset,
-        ranges=[pb.DeliveryRange(**each._asdict()) for each in state.ranges],
+        ranges=[pb.DeliveryRange(**delivery._asdict()) for delivery in state.ranges],
     )
 
 
@@ -22,7 +22,12 @@ def share_state_from_pb(message: pb.ShareState) -> ShareState:
         partition=message.partition,
         start_offset=message.start_offset,
         ranges=tuple(
-            DeliveryRange(each.first_offset, each.last_offset, each.delivery_count, each.complete)
-            for each in message.ranges
+            DeliveryRange(
+                delivery.first_offset,
+                delivery.last_offset,
+                delivery.delivery_count,
+                delivery.complete,
+            )
+            for delivery in message.ranges
         ),
     )

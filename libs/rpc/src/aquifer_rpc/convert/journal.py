@@ -61,17 +61,17 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
         wal_floor=shards.wal_floor,
         shards=(
             pb.JournalShard(
-                shard=each.shard,
-                term=each.term,
-                owner=each.owner,
-                address=each.address,
-                head_sequence=each.head.sequence,
-                head_hash=each.head.hash.hex(),
-                checkpoint_sequence=each.checkpoint_sequence,
-                floor=each.floor,
-                problem=each.problem,
+                shard=shard.shard,
+                term=shard.term,
+                owner=shard.owner,
+                address=shard.address,
+                head_sequence=shard.head.sequence,
+                head_hash=shard.head.hash.hex(),
+                checkpoint_sequence=shard.checkpoint_sequence,
+                floor=shard.floor,
+                problem=shard.problem,
             )
-            for each in shards.shards
+            for shard in shards.shards
         ),
     )
 
@@ -84,16 +84,16 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
         wal_floor=message.wal_floor,
         shards=tuple(
             ShardInfo(
-                shard=each.shard,
-                term=each.term,
-                owner=each.owner,
-                address=each.address,
-                head=Head(each.head_sequence, bytes.fromhex(each.head_hash)),
-                checkpoint_sequence=each.checkpoint_sequence,
-                floor=each.floor,
-                problem=each.problem,
+                shard=shard.shard,
+                term=shard.term,
+                owner=shard.owner,
+                address=shard.address,
+                head=Head(shard.head_sequence, bytes.fromhex(shard.head_hash)),
+                checkpoint_sequence=shard.checkpoint_sequence,
+                floor=shard.floor,
+                problem=shard.problem,
             )
-            for each in message.shards
+            for shard in message.shards
         ),
     )
 
@@ -125,7 +125,7 @@ def logs_from_pb(messages: Iterable[pb.CoordinatedLog]) -> list[StoredLog]:
     logs = []
     for _, group in groupby(map(log_from_pb, messages), lambda log: log.key):
         parts = list(group)
-        logs.append(parts[0]._replace(producers=b"".join(each.producers for each in parts)))
+        logs.append(parts[0]._replace(producers=b"".join(part.producers for part in parts)))
     return logs
 
 

@@ -49,7 +49,7 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
 
 def _rewrite_from_pb(message: common.RewriteConfig) -> RewriteConfig:
     return RewriteConfig(
-        **{each.name: getattr(message, each.name) for each in fields(RewriteConfig)}
+        **{field.name: getattr(message, field.name) for field in fields(RewriteConfig)}
     )
 
 
@@ -109,12 +109,12 @@ def fetch_plan_from_pb(plan: pb.FetchPlan) -> FetchPlan:
         max_bytes=plan.max_bytes,
         aborted=tuple(
             AbortedTransaction(
-                producer_id=each.producer_id,
-                first_offset=each.first_offset,
-                last_offset=each.last_offset,
+                producer_id=aborted.producer_id,
+                first_offset=aborted.first_offset,
+                last_offset=aborted.last_offset,
                 last_stable_offset=-1,
             )
-            for each in plan.aborted_transactions
+            for aborted in plan.aborted_transactions
         ),
         next_segment=(
             segment_metadata_from_pb(plan.next_segment, "next_segment")

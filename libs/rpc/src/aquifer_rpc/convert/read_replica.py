@@ -20,7 +20,7 @@ def source_topic_from_pb(message: pb.SourceTopic) -> SourceTopic:
 
 def source_range_to_pb(found: SourceRange) -> pb.SourceRange:
     """The message of a range."""
-    return pb.SourceRange(**found._asdict() | {"gaps": [each._asdict() for each in found.gaps]})
+    return pb.SourceRange(**found._asdict() | {"gaps": [gap._asdict() for gap in found.gaps]})
 
 
 def source_range_from_pb(message: pb.SourceRange) -> SourceRange:

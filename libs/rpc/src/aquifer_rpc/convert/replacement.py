@@ -28,7 +28,9 @@ def replacement_from_pb(message: pb.Replacement) -> Replacement:
     required(output, "rewrite", output.rewrite, "replacement.output")
     return Replacement(
         output=segment_metadata_from_pb(output, "replacement.output"),
-        input_ids=[uuid_from_pb(each, "replacement.input_ids") for each in message.input_ids],
+        input_ids=[
+            uuid_from_pb(input_id, "replacement.input_ids") for input_id in message.input_ids
+        ],
         leader_epoch=message.leader_epoch,
         compacts=message.compacts,
     )

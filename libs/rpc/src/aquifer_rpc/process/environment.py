@@ -81,7 +81,8 @@ def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
         key.removesuffix("SERVICE_HOST") for key in environ if key.endswith("_SERVICE_HOST")
     )
     return any(
-        name.startswith(each) and _SERVICE_LINK.fullmatch(name, len(each)) for each in services
+        name.startswith(service) and _SERVICE_LINK.fullmatch(name, len(service))
+        for service in services
     )
 
 

@@ -25,7 +25,7 @@ async def listening_sockets(host: str, port: int, *, backlog: int = 128) -> list
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
-    addresses: list[_Address] = list(dict.fromkeys((each[0], each[4]) for each in found))
+    addresses: list[_Address] = list(dict.fromkeys((record[0], record[4]) for record in found))
     # The port that was free on the first address may be taken on another.
     for _ in range(0 if port else _FREE_PORT_ATTEMPTS - 1):
         try:

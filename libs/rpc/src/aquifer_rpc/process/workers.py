@@ -165,7 +165,7 @@ class WorkerProcesses:
     def _become_worker(self, beats: int) -> None:
         # Ctrl-C reaches only the parent, which signals each worker once.
         os.setpgid(0, 0)
-        for handle in (beats, *(each.beats for each in self._slots if each.pid)):
+        for handle in (beats, *(slot.beats for slot in self._slots if slot.pid)):
             os.close(handle)
         for number in _SIGNALS:
             signal.signal(number, signal.SIG_DFL)

@@ -54,10 +54,10 @@ def _count(message: Any, most: int) -> int:
         kind = field.message_type
         if kind is not None and _fields_with_lists(kind):
             is_map = kind.GetOptions().map_entry
-            for each in value.values() if is_map else value:
+            for element in value.values() if is_map else value:
                 if count > most:
                     break
-                count += _count(each, most - count)
+                count += _count(element, most - count)
     return count
 
 
@@ -70,4 +70,4 @@ def _has_list(field: Any, within: frozenset[str]) -> bool:
     kind = field.message_type
     if field.is_repeated or kind is None or kind.full_name in within:
         return bool(field.is_repeated)
-    return any(_has_list(each, within | {kind.full_name}) for each in kind.fields)
+    return any(_has_list(field, within | {kind.full_name}) for field in kind.fields)

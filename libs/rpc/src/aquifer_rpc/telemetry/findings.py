@@ -24,7 +24,7 @@ class FindingsGauge:
     def record(self, findings: Iterable[Finding]) -> None:
         """Takes all current findings."""
         self.counts = dict.fromkeys(self.counts, 0) | Counter(
-            (each.code, each.severity) for each in findings
+            (finding.code, finding.severity) for finding in findings
         )
 
 

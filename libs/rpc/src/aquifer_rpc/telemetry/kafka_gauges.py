@@ -42,10 +42,14 @@ class KafkaGauges:
         clusters = defaultdict(list)
         async for broker in self._brokers():
             clusters[broker.report.cluster_id].append(broker)
-        values: _Values = {each: Counter() for each in _METRICS}
+        values: _Values = {metric: Counter() for metric in _METRICS}
         # In a thread, so that calls are served while a large cluster is summed.
         findings = await asyncio.to_thread(
-            lambda: {each for brokers in clusters.values() for each in _measure(brokers, values)}
+            lambda: {
+                measurement
+                for brokers in clusters.values()
+                for measurement in _measure(brokers, values)
+            }
         )
         self.values = values
         self._findings.record(findings)
@@ -54,7 +58,7 @@ class KafkaGauges:
 def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iterator[Finding]:
     """Adds one cluster to the values, and yields its findings."""
     cluster_id = brokers[0].report.cluster_id
-    lag_bytes, lag_ms, failing = (values[each] for each in _METRICS)
+    lag_bytes, lag_ms, failing = (values[metric] for metric in _METRICS)
     yield from map(reports.silence_finding, reports.missed_brokers(brokers))
     failing.update({(cluster_id, task): 0 for task in _TASKS.values()})
     for broker in filter(reports.is_reporting, brokers):
@@ -66,14 +70,16 @@ def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iter
         lag_bytes[key] += log.copy_lag_bytes
         lag_ms[key] = max(lag_ms[key], log.copy_lag_ms)
         failing.update(
-            (cluster_id, _TASKS[each.task]) for each in leader.state.failures if each.task in _TASKS
+            (cluster_id, _TASKS[failure.task])
+            for failure in leader.state.failures
+            if failure.task in _TASKS
         )
         if gaps := reports.reported_gaps(leader):
             yield reports.gap_finding(*leader.name, ranges_text(gaps))
 
 
 def _observe(metric: semconv.Metric, _options: CallbackOptions) -> list[Observation]:
-    keys = [each.key for each in metric.attributes]
+    keys = [attribute.key for attribute in metric.attributes]
     return [
         Observation(value, dict(zip(keys, labels, strict=True)))
         for gauges in list(_GAUGES)

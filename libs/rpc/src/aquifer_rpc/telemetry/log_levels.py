@@ -56,7 +56,9 @@ class LogLevels:
             if name.startswith("aquifer_") and name != _AUDIT and hasattr(module, "logger")
         ]
         with self._lock:
-            names = {each for name in (ROOT, *modules, *self._thresholds) for each in _path(name)}
+            names = {
+                ancestor for name in (ROOT, *modules, *self._thresholds) for ancestor in _path(name)
+            }
             return {name: self._level_of(name) for name in sorted(names)}
 
     def change(self, name: str, level: int | None) -> None:
@@ -66,15 +68,18 @@ class LogLevels:
                 self._own[name] = level
             elif name != ROOT:
                 self._own.pop(name, None)
-            for each, threshold in self._thresholds.copy().items():
-                threshold.level = self._level_of(each)
+            for logger_name, threshold in self._thresholds.copy().items():
+                threshold.level = self._level_of(logger_name)
             if self._library_floor is not None:
                 logging.getLogger().setLevel(max(self._own[ROOT], self._library_floor))
-                for each in _NOISY:
-                    logging.getLogger(each).setLevel(max(self._own[ROOT], logging.WARNING))
+                for noisy in _NOISY:
+                    logging.getLogger(noisy).setLevel(max(self._own[ROOT], logging.WARNING))
 
     def _level_of(self, name: str) -> int:
-        return next((self._own[each] for each in _path(name) if each in self._own), self._own[ROOT])
+        return next(
+            (self._own[ancestor] for ancestor in _path(name) if ancestor in self._own),
+            self._own[ROOT],
+        )
 
 
 def _path(name: str) -> Iterator[str]:

@@ -158,7 +158,9 @@ def _meter_provider(
     timeout_ms = variables.setting(
         settings, "export_timeout_s", "OTEL_METRIC_EXPORT_TIMEOUT", scale=1000
     )
-    readers = [PeriodicExportingMetricReader(each, interval_ms, timeout_ms) for each in exporters]
+    readers = [
+        PeriodicExportingMetricReader(exporter, interval_ms, timeout_ms) for exporter in exporters
+    ]
     # The SDK's default buckets suit milliseconds: the first ends at 5.
     buckets_s = [step * 10**power / 1000 for power in range(6) for step in (1, 2.5, 5)]
     durations = View(

@@ -77,7 +77,7 @@ def setting(settings: TelemetrySettings, field: str, name: str, *, scale: int = 
 def exporters(settings: TelemetrySettings, signal: Signal) -> set[str]:
     """Return which of `otlp` and `console` a signal goes to; none unless an endpoint or exporter is configured."""
     name = f"OTEL_{signal}_EXPORTER"
-    chosen = {each.strip() for each in variable(name).lower().split(",")} - {""}
+    chosen = {part.strip() for part in variable(name).lower().split(",")} - {""}
     if "none" in chosen or variable("OTEL_SDK_DISABLED").lower() == "true":
         return set()
     known = chosen & {"otlp", "console"}

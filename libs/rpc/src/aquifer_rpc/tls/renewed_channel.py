@@ -84,7 +84,7 @@ class ReloadingChannel(grpc.aio.Channel):
         if retired:
             await asyncio.wait(retired)
         connections = (self._connection, *retired.values())
-        await asyncio.gather(*(each.channel.close(grace) for each in connections))
+        await asyncio.gather(*(connection.channel.close(grace) for connection in connections))
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         """State of the newest connection."""

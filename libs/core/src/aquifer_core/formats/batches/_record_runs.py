@@ -64,7 +64,7 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
         if not deltas.startswith(column(position), index):
             return None
     encoded = set(zip(*map(column, layout.timestamp), strict=True))
-    timestamps = {read_varlong(bytes(each), 0)[0] for each in encoded}
+    timestamps = {read_varlong(bytes(record), 0)[0] for record in encoded}
     return RecordRun(records, start + records * size, timestamps, layout.keyed, layout.headers)
 
 

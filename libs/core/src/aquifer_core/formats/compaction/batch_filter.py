@@ -51,7 +51,8 @@ class BatchFilter:
         self.next_horizon_ms = _LONG_MAX
         self.has_erased = False
         self._aborted = sorted(
-            (each.producer_id, each.first_offset, each.last_offset) for each in aborted
+            (transaction.producer_id, transaction.first_offset, transaction.last_offset)
+            for transaction in aborted
         )
         self._producers = producers
         self._now_ms = now_ms

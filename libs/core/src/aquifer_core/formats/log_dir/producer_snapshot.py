@@ -60,7 +60,7 @@ class ProducerSnapshotEntry:
     current_txn_first_offset: int = -1
 
 
-_VALUES: Final = attrgetter(*(each.name for each in fields(ProducerSnapshotEntry)))
+_VALUES: Final = attrgetter(*(field.name for field in fields(ProducerSnapshotEntry)))
 
 
 class StoredBatch(NamedTuple):
@@ -96,7 +96,7 @@ def decode_snapshot(data: Buffer) -> list[ProducerSnapshotEntry]:
     Raises:
         CorruptIndexError: Version, checksum or size is wrong.
     """
-    return [each.entry for each in decode_producers(data)]
+    return [producer.entry for producer in decode_producers(data)]
 
 
 def decode_producers(data: Buffer) -> list[StoredProducer]:
@@ -131,7 +131,8 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
 def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
     """Encode a snapshot with supplementary entries."""
     return encode_fields(
-        (_VALUES(each.entry), each.earlier_batches, each.committed) for each in producers
+        (_VALUES(producer.entry), producer.earlier_batches, producer.committed)
+        for producer in producers
     )
 
 
