@@ -27,25 +27,22 @@ async def retry_until(
     clock: Clock,
     on_failure: Callable[[AquiferError], None] = lambda _: None,
 ) -> T:
-    """Retries an idempotent operation on `RETRIABLE` errors while the deadline allows.
-
-    Args:
-        operation: called once per attempt.
-        deadline_s: monotonic deadline.
-
-    Raises:
-        AquiferError: the last failure.
-    """
+    """Retries an idempotent operation on `RETRIABLE` errors, and raises the last one at the monotonic deadline."""
     failures = 0
     while True:
         try:
             return await operation()
         except RETRIABLE as error:
             failures += 1
-            pause_s = backoff.delay_s(failures)
-            if error.retry_after_ms is not None:
-                pause_s = max(pause_s, error.retry_after_ms / 1000)
-            if clock.monotonic_s() + pause_s >= deadline_s:
-                raise
+            await pause_or_raise(error, backoff.delay_s(failures), deadline_s, clock)
             on_failure(error)
-        await clock.sleep(pause_s)
+
+
+async def pause_or_raise(
+    error: AquiferError, delay_s: float, deadline_s: float, clock: Clock
+) -> None:
+    """Sleeps before a retry, for at least the error's `retry_after_ms`. Raises the error if the deadline would pass."""
+    delay_s = max(delay_s, (error.retry_after_ms or 0) / 1000)
+    if clock.monotonic_s() + delay_s >= deadline_s:
+        raise error
+    await clock.sleep(delay_s)

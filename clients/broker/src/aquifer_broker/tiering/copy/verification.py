@@ -5,11 +5,10 @@ offsets. Replicas are compacted independently, so a mix of their segments could 
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core._concurrency.fan_out import gather_all
@@ -17,6 +16,7 @@ from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -129,7 +129,7 @@ class Verification:
         async with (
             self._ports.lookups,
             asyncio.timeout(_LISTING_S),
-            aclosing(cast(AsyncGenerator[RemoteLogSegmentMetadata, None], listing)) as segments,
+            closing(listing) as segments,
         ):
             finished = [
                 segment

@@ -5,12 +5,12 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from aquifer_core._plan_reader import PlanReader
 from aquifer_core.capabilities.segment_run import bytes_left
 from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.lineage import batches_until
-from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.remote_log.lineage import batches_until, readable_until
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics
@@ -70,8 +70,10 @@ class ManagerFetchPath:
         if plan is None:
             raise InternalError("the manager's fetch response has no plan")
         if plan.segment is not None:
-            # A manager of an earlier release reads to the segment's end.
-            pieces = await _in_lineage(request, plan.segment, plan.fetch_offset, pieces)
+            # Managers before 0.3.0 read to the segment's end, even where it leaves the lineage.
+            last_offset = readable_until(plan.segment, request.epochs, plan.fetch_offset)
+            if last_offset != plan.segment.end_offset:
+                pieces = await pieces_until(pieces, last_offset)
         return FetchedRecords(plan=plan, pieces=pieces)
 
 
@@ -85,50 +87,36 @@ class DirectFetchPath:
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
         """See `FetchPath`. A gap at a segment's end is skipped: then the plan is the next segment's."""
+        reader = PlanReader(
+            storage=self._storage, lineage=request.epochs, min_one_batch=request.min_one_batch
+        )
         wanted = request
         while True:
-            plan, pieces = await self._read(wanted, deadline_s)
-            if plan.segment is None:
-                return FetchedRecords(plan=plan, pieces=())
-            if pieces or not await self._is_gap(plan.segment, plan, request):
-                size_bytes = sum(map(len, pieces))
-                _FETCHED.add(size_bytes, TOPIC_LABELS[request.topic_id_partition.topic])
-                return FetchedRecords(plan=plan, pieces=pieces)
-            behind = following(request, request.last_offset_of(plan.segment, plan.fetch_offset) + 1)
-            if behind is None:
-                return FetchedRecords(plan=replace(plan, segment=None), pieces=())
-            wanted = behind
+            read = await self._read(reader, wanted, deadline_s)
+            if read.plan.segment is None:
+                return read
+            if read.pieces or (offset := await reader.offset_after_gap(read.plan)) is None:
+                _FETCHED.add(read.size_bytes, TOPIC_LABELS[request.topic_id_partition.topic])
+                return read
+            if (after_gap := following(request, offset)) is None:
+                return FetchedRecords(plan=replace(read.plan, segment=None), pieces=())
+            wanted = after_gap
 
     async def _read(
-        self, request: RemoteFetch, deadline_s: float
-    ) -> tuple[FetchPlan, list[bytes | memoryview]]:
+        self, reader: PlanReader, request: RemoteFetch, deadline_s: float
+    ) -> FetchedRecords:
         plan = self._runs.plan(request)
         if plan is None:
             plan = await self._planned(request, deadline_s)
         else:  # the manager counts those it plans
             _BY_EARLIER_PLAN.add(1, TOPIC_LABELS[request.topic_id_partition.topic])
-        if plan.segment is None:
-            return plan, []
         try:
-            return await self._read_by(plan, plan.segment, request)
+            return await _read_plan(reader, plan, request)
         except RemoteResourceNotFoundError:
             # Deleted since it was planned: metadata may know another copy.
             self._runs.forget(request.topic_id_partition)
             plan = await self._planned(request, deadline_s, fresh=True)
-        if plan.segment is None:
-            return plan, []
-        return await self._read_by(plan, plan.segment, request)
-
-    async def _read_by(
-        self, plan: FetchPlan, segment: RemoteLogSegmentMetadata, request: RemoteFetch
-    ) -> tuple[FetchPlan, list[bytes | memoryview]]:
-        """Reads to the segment's end if little would remain, which saves a request.
-
-        Not for single-use plans: their aborted transactions and quota cover only the planned bytes.
-        """
-        if plan.reusable and bytes_left(segment, plan.fetch_offset) <= request.rest_bytes:
-            plan = replace(plan, max_bytes=request.most_bytes)
-        return plan, await self._records(segment, plan, request)
+        return await _read_plan(reader, plan, request)
 
     async def _planned(
         self, request: RemoteFetch, deadline_s: float, *, fresh: bool = False
@@ -140,38 +128,17 @@ class DirectFetchPath:
         self._runs.keep(request, plan, until_s)
         return plan
 
-    async def _records(
-        self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
-    ) -> list[bytes | memoryview]:
-        records = self._storage.fetch_records(
-            segment,
-            plan.fetch_offset,
-            plan.max_bytes,
-            min_one_batch=request.min_one_batch,
-            next_segment=plan.next_segment,
-        )
-        pieces = [piece async for piece in records]
-        return await _in_lineage(request, segment, plan.fetch_offset, pieces)
 
-    async def _is_gap(
-        self, segment: RemoteLogSegmentMetadata, plan: FetchPlan, request: RemoteFetch
-    ) -> bool:
-        """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
-        if request.min_one_batch:
-            return True
-        probe = replace(request, min_one_batch=True)
-        return not await self._records(segment, replace(plan, max_bytes=1), probe)
+async def _read_plan(reader: PlanReader, plan: FetchPlan, request: RemoteFetch) -> FetchedRecords:
+    """Reads a plan, and continues to the segment's end if little would remain, which saves a request.
 
-
-async def _in_lineage(
-    request: RemoteFetch,
-    segment: RemoteLogSegmentMetadata,
-    fetch_offset: int,
-    pieces: list[bytes | memoryview],
-) -> list[bytes | memoryview]:
-    """The batches of a read without those that an unclean election gave up."""
-    last_offset = request.last_offset_of(segment, fetch_offset)
-    return pieces if last_offset == segment.end_offset else await pieces_until(pieces, last_offset)
+    A single-use plan is never extended: its aborted transactions and quota cover only the planned bytes.
+    """
+    if plan.segment is None:
+        return FetchedRecords(plan=plan, pieces=())
+    if plan.reusable and bytes_left(plan.segment, plan.fetch_offset) <= request.rest_bytes:
+        plan = replace(plan, max_bytes=request.most_bytes)
+    return FetchedRecords(plan=plan, pieces=[piece async for piece in reader.records(plan)])
 
 
 async def pieces_until(

@@ -4,8 +4,7 @@ from dataclasses import dataclass, replace
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
-from aquifer_core.remote_log.lineage import readable_until
-from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
+from aquifer_core.segment import IsolationLevel
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,16 +33,14 @@ class RemoteFetch:
         """Maximum size of the result, except for an oversized first batch."""
         return max(self.max_bytes, self.rest_bytes)
 
-    def last_offset_of(self, segment: RemoteLogSegmentMetadata, fetch_offset: int) -> int:
-        """The last offset to read from a segment: its end, or where the lineage leaves it."""
-        lineage = [LeaderEpochEntry(*entry) for entry in self.lineage]
-        return readable_until(segment, lineage, fetch_offset)
+    @property
+    def epochs(self) -> list[LeaderEpochEntry]:
+        return [LeaderEpochEntry(*entry) for entry in self.lineage]
 
 
 def following(request: RemoteFetch, offset: int) -> RemoteFetch | None:
     """The next sequential read; None at the end of the remote log."""
-    epochs = LeaderEpochCache([LeaderEpochEntry(*entry) for entry in request.lineage])
-    epoch = epochs.epoch_for_offset(offset)
+    epoch = LeaderEpochCache(request.epochs).epoch_for_offset(offset)
     if offset >= request.local_log_start_offset or epoch is None:
         return None
     return replace(request, leader_epoch=epoch, fetch_offset=offset)

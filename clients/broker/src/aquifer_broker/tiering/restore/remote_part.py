@@ -2,9 +2,8 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Final
 
 import structlog
 from aquifer_core.errors import (
@@ -17,6 +16,7 @@ from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_ep
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -72,10 +72,8 @@ async def find_remote_part(
     """
     try:
         async with asyncio.timeout(_ASK_S):
-            # Every implementation is an async generator, which has to be closed in time.
-            listing = cast(Any, metadata.list_remote_log_segments(topic_id_partition))
-            async with aclosing(listing):
-                listed: list[RemoteLogSegmentMetadata] = [segment async for segment in listing]
+            async with closing(metadata.list_remote_log_segments(topic_id_partition)) as listing:
+                listed = [segment async for segment in listing]
             recorded_start = await metadata.earliest_log_offset(topic_id_partition)
     except TimeoutError as error:
         raise _unanswered(f"metadata of {topic_id_partition}") from error

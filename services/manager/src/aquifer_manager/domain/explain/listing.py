@@ -12,11 +12,11 @@ from aquifer_core.leader_epoch import (
 )
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.state import PartitionWork
-from aquifer_manager.domain.streams import closing
 
 _MOST_CHOSEN: Final = 1000
 _MOST_UNFINISHED: Final = 20

@@ -11,13 +11,13 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.explain.evidence import Evidence, Unknown, reason_of_error
 from aquifer_manager.domain.explain.listing import Holding, read_listing
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
-from aquifer_manager.domain.streams import closing
 
 _READ_S: Final = 10.0
 _State = RemoteLogSegmentState

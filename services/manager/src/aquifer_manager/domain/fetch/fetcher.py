@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import together
+from aquifer_core._plan_reader import PlanReader
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.errors import (
     AquiferError,
@@ -17,11 +18,12 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.lineage import batches_until, readable_until
+from aquifer_core.remote_log.lineage import readable_until
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
-from aquifer_manager.domain.backoff import RETRIABLE, retry_until
+from aquifer_manager.domain.backoff import RETRIABLE, pause_or_raise, retry_until
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.progress import FetchProgress, Piece
@@ -31,7 +33,6 @@ from aquifer_manager.domain.fetch.segment_runs import RunLookup
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
-from aquifer_manager.domain.streams import closing
 
 FETCH_BACKOFF: Final = Backoff(initial_ms=100, max_ms=5000)
 
@@ -169,18 +170,23 @@ class FetchService:
                 fresh = True
             except RETRIABLE as error:
                 failures += 1
-                await self._pause(error, failures, deadline_s)
+                await pause_or_raise(
+                    error, self._backoff.delay_s(failures), deadline_s, self._clock
+                )
 
     async def _attempt(
         self, reading: FetchProgress, *, fresh: bool
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
         request = reading.request
+        reader = PlanReader(
+            storage=self._storage, lineage=request.lineage, min_one_batch=request.min_one_batch
+        )
         plan = reading.plan or await self._located(
             request, request.leader_epoch, request.fetch_offset, fresh=fresh
         )
         while plan is not None and (segment := plan.segment) is not None:
             found = replace(plan, next_segment=await self._find_after(request, segment))
-            async with closing(self._records(request, segment, found)) as pieces:
+            async with closing(reader.records(found)) as pieces:
                 if reading.plan is None:
                     # Run both concurrently; the search usually finishes before the store responds.
                     found, first = await together(
@@ -193,35 +199,13 @@ class FetchService:
                         yield piece
             if reading.plan is not None:
                 return
-            plan = found
-            if not await self._is_gap(request, plan):
+            if (offset := await reader.offset_after_gap(plan)) is None:
+                plan = found
                 break
-            plan = await self._following(
-                request, _last_offset(request, segment, plan) + 1, fresh=fresh
-            )
+            plan = await self._following(request, offset, fresh=fresh)
         if plan is None:
             raise _not_remote(request, fresh=fresh)
         yield plan
-
-    async def _records(
-        self, request: FetchRequest, segment: RemoteLogSegmentMetadata, plan: FetchPlan
-    ) -> AsyncGenerator[Piece, None]:
-        records = self._storage.fetch_records(
-            segment,
-            plan.fetch_offset,
-            plan.max_bytes,
-            min_one_batch=request.min_one_batch,
-            next_segment=plan.next_segment,
-        )
-        last_offset = _last_offset(request, segment, plan)
-        async with closing(records) as pieces:
-            if last_offset == segment.end_offset:
-                async for piece in pieces:
-                    yield piece
-                return
-            async with closing(batches_until(pieces, last_offset)) as kept:
-                async for piece in kept:
-                    yield piece
 
     async def _plan(self, request: FetchRequest) -> FetchPlan:
         try:
@@ -295,7 +279,7 @@ class FetchService:
             plan.fetch_offset,
             request.max_bytes,
             local_log_start_offset=request.local_log_start_offset,
-            last_offset=_last_offset(request, plan.segment, plan),
+            last_offset=readable_until(plan.segment, request.lineage, plan.fetch_offset),
         )
         return replace(plan, aborted=aborted)
 
@@ -325,26 +309,6 @@ class FetchService:
         except RETRIABLE:
             return None  # read-ahead is optional
 
-    async def _is_gap(self, request: FetchRequest, plan: FetchPlan) -> bool:
-        """Distinguish "no batch is left in the segment" from "the first batch is larger than allowed"."""
-        if request.min_one_batch or plan.segment is None:
-            return True
-        probe = self._records(
-            replace(request, min_one_batch=True),
-            plan.segment,
-            replace(plan, max_bytes=1, next_segment=None),
-        )
-        async with closing(probe) as pieces:
-            async for _ in pieces:
-                return False
-        return True
-
-    async def _pause(self, error: AquiferError, failures: int, deadline_s: float) -> None:
-        pause_s = max(self._backoff.delay_s(failures), (error.retry_after_ms or 0) / 1000)
-        if self._clock.monotonic_s() + pause_s >= deadline_s:
-            raise error
-        await self._clock.sleep(pause_s)
-
 
 def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegmentMetadata]:
     """A run without the segments that its epoch's leader wrote after the lineage left that epoch."""
@@ -352,10 +316,6 @@ def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegment
     later = (entry.start_offset for entry in request.lineage if entry.epoch > request.leader_epoch)
     end = min(later, default=None)
     return [first, *(segment for segment in following if end is None or segment.start_offset < end)]
-
-
-def _last_offset(request: FetchRequest, segment: RemoteLogSegmentMetadata, plan: FetchPlan) -> int:
-    return readable_until(segment, request.lineage, plan.fetch_offset)
 
 
 def _nears_end(request: FetchRequest, segment: RemoteLogSegmentMetadata) -> bool:

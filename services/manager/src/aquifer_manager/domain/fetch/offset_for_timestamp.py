@@ -13,6 +13,7 @@ from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.remote_log.lineage import last_offset_in, lineage_entries
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
@@ -20,7 +21,6 @@ from aquifer_manager.domain.backoff import retry_until
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import IndexSource
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

@@ -11,6 +11,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.runtime._streams import closing
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment
@@ -18,7 +19,6 @@ from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

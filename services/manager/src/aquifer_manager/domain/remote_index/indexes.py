@@ -21,6 +21,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.lineage import valid_until
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
@@ -28,7 +29,6 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.remote_index.indexed_partition import Coverage, IndexedPartition
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
 from aquifer_manager.domain.remote_index.replacements import changed_generations, cut_replaced
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

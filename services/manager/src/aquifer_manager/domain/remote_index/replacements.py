@@ -8,13 +8,13 @@ from functools import partial
 
 from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummaries
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
 from aquifer_manager.domain.remote_index.indexed_partition import IndexedPartition
 from aquifer_manager.domain.remote_index.ports import RemoteIndex
-from aquifer_manager.domain.streams import closing
 
 
 async def changed_generations(

@@ -15,6 +15,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -22,7 +23,6 @@ from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

@@ -12,11 +12,11 @@ import structlog
 from aquifer_core.errors import InvalidStateTransitionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemotePartitionDeleteMetadata
 from aquifer_core.state import RemotePartitionDeleteState
 
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

@@ -13,6 +13,7 @@ from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 from aquifer_core.ports import Clock
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import IndexType, SegmentRewrite
 
@@ -24,7 +25,6 @@ from aquifer_manager.domain.rewrite.output import BatchRule, Output
 from aquifer_manager.domain.rewrite.replacer import Replacer
 from aquifer_manager.domain.rewrite.stretches import Stretch, size_of
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction
-from aquifer_manager.domain.streams import closing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

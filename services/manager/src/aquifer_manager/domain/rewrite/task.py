@@ -12,6 +12,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ports import RemoteLogMetadataManager
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.text.amounts import as_duration
 
@@ -24,7 +25,6 @@ from aquifer_manager.domain.rewrite.backlog import Backlog, plan_rewrites, trim_
 from aquifer_manager.domain.rewrite.limits import Limits
 from aquifer_manager.domain.rewrite.run import RewriteParts, RewriteRun, first_dirty_offset
 from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
-from aquifer_manager.domain.streams import closing
 
 _STUCK_MS: Final = 3_600_000
 _MAX_WAIT_MS: Final = 6 * 3_600_000

@@ -13,6 +13,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -35,7 +36,6 @@ from aquifer_manager.domain.scheduling.tasks import (
 from aquifer_manager.domain.scrub.coverage import Coverage
 from aquifer_manager.domain.scrub.local_copies import local_copies, replaces
 from aquifer_manager.domain.scrub.replaced_copies import ReplacedCopies
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 

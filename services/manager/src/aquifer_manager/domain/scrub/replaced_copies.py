@@ -7,6 +7,7 @@ from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.replacement import has_outlived, outdated_segments
+from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import (
     IndexType,
     LogSegmentData,
@@ -18,7 +19,6 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
 from aquifer_manager.domain.rewrite.successors import is_replaced, seen_in_store
-from aquifer_manager.domain.streams import closing
 
 _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 

@@ -9,6 +9,7 @@ from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNo
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription
+from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
@@ -26,7 +27,6 @@ from aquifer_manager.domain.scrub.coverage import Coverage, Coverages
 from aquifer_manager.domain.scrub.listings import is_stored, unlisted_segments
 from aquifer_manager.domain.scrub.orphans import ExtraReason, classify_extra
 from aquifer_manager.domain.scrub.repair import ScrubRepair
-from aquifer_manager.domain.streams import closing
 
 logger = structlog.get_logger(__name__)
 
