@@ -46,7 +46,7 @@ class RandomPartition:
             left = left[count:]
         if self.has_index:
             indexes = self.reads.indexes
-            indexes.should_reach(TIP, self.lineage, 0, self.end - 1)
+            indexes.set_target(TIP, self.lineage, 0, self.end - 1)
             while indexes.behind:
                 await indexes.update()
 

@@ -88,7 +88,7 @@ async def reads(tmp_path: Path) -> Diverged:
 @pytest.mark.parametrize("metadata_down", [False, True])
 async def test_a_fetch_ends_at_the_divergence(reads: Diverged, metadata_down: bool) -> None:
     if metadata_down:
-        reads.indexes.should_reach(TIP, LINEAGE, 0, 24)
+        reads.indexes.set_target(TIP, LINEAGE, 0, 24)
         await reads.indexes.update()
         reads.failing.away = True
     assert await reads.offsets(10, 0) == [(n, 0) for n in range(10, 15)]

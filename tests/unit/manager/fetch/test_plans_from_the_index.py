@@ -33,7 +33,7 @@ async def put(reads: Reads, number: int, *, transaction: bool = False) -> Remote
 
 
 async def indexed(reads: Reads, until: int = END) -> None:
-    reads.indexes.should_reach(TIP, LINEAGE, 0, until - 1)
+    reads.indexes.set_target(TIP, LINEAGE, 0, until - 1)
     await reads.indexes.update()
     assert reads.indexes.behind == 0
 

@@ -49,7 +49,7 @@ class Reading(Reads):
         return segments
 
     async def index(self, highest: int, *, log_start: int = 0) -> None:
-        self.indexes.should_reach(TIP, LINEAGE, log_start, highest)
+        self.indexes.set_target(TIP, LINEAGE, log_start, highest)
         await self.indexes.update()
         assert self.indexes.behind == 0
 

@@ -203,7 +203,7 @@ async def test_a_scrub_holds_a_few_segments_at_a_time(large: TaskWorld, deep: bo
 async def test_scrub_truncates_findings_and_continues_after_healing(
     large: TaskWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scrub_task, "_MOST_FINDINGS", 3)
+    monkeypatch.setattr(scrub_task, "_MAX_FINDINGS", 3)
     await stored_in(large, LargeStore(stray_every=2000, missing=frozenset()))
     first = await scrubbed(large, deep=False, heal=True)
     assert [each.healed for each in first.actions] == [True] * 3

@@ -74,7 +74,7 @@ async def test_indexes_that_cannot_be_written_are_not_kept_in_memory_without_bou
     )
     for number in range(200):
         tip = partition(number=number)
-        indexes.should_reach(tip, LINEAGE, 0, 99)
+        indexes.set_target(tip, LINEAGE, 0, 99)
         for start in range(0, 1600, 100):
             indexes.copied(segment(tip, start), Table())
     await indexes.update()
@@ -90,13 +90,13 @@ async def test_released_memory_is_reused(tmp_path: Path) -> None:
     big = b"\0" * (1 << 16)
     for number in range(3000):
         tip = partition(number=number)
-        indexes.should_reach(tip, LINEAGE, 0, -1)
+        indexes.set_target(tip, LINEAGE, 0, -1)
         indexes.copied(segment(tip, 0), big)
     await clock.advance(2 * WEEK_MS / 1000)
     await indexes.update()
     copied = segment(partition("others"), 0)
     indexes.copied(copied, b"")
-    indexes.should_reach(copied.topic_id_partition, LINEAGE, 0, 99)
+    indexes.set_target(copied.topic_id_partition, LINEAGE, 0, 99)
     while indexes.behind:
         await indexes.update()
     assert "fetch_index" not in storage.calls
@@ -125,7 +125,7 @@ class Holes(InMemoryRemoteLogMetadataManager):
 async def test_gap_is_skipped_without_listing_the_rest(tmp_path: Path) -> None:
     metadata, tip = Holes(), partition()
     indexes = remote_indexes(metadata, InMemoryRemoteStorageManager(), SteppedClock(), tmp_path)
-    indexes.should_reach(tip, LINEAGE, 100, 900)
+    indexes.set_target(tip, LINEAGE, 100, 900)
     while indexes.behind:
         await indexes.update()
     assert metadata.told <= 2

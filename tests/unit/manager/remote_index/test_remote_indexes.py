@@ -195,7 +195,7 @@ async def test_index_is_built_for_partitions_only_read_here(world: TaskWorld) ->
     world.roll(log, 3)
     await world.copy()
     world.restart()
-    world.indexes.is_read(TIP, log.epochs, 250)
+    world.indexes.note_read(TIP, log.epochs, 250)
     assert await updated(world) == [(0, 99), (100, 199), (200, 299)]
 
 
@@ -235,9 +235,9 @@ async def test_index_failing_during_cancellation_is_reopened(world: TaskWorld) -
         leave.set()
         with pytest.raises(asyncio.CancelledError):
             await reading
-        assert world.indexes.is_at_hand(TIP) == (error is None)
+        assert world.indexes.is_ready(TIP) == (error is None)
     assert await covered(world) == [(0, 99)]
-    assert world.indexes.is_at_hand(TIP)
+    assert world.indexes.is_ready(TIP)
 
 
 def make_old(directory: Path) -> None:

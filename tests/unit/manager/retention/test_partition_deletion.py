@@ -114,7 +114,7 @@ async def test_deletion_does_not_start_within_undelete_grace(world: TaskWorld) -
     await deleting(world, 1)
     assert world.scheduled == []
     await world.clock.sleep(61)
-    await world.deletions.look()
+    await world.deletions.schedule_marked()
     assert world.scheduled == [DELETION]
 
 
@@ -125,10 +125,10 @@ async def test_manager_schedules_unfinished_deletions_on_every_poll(
     world.restart()
     assert world.scheduled == []
     for _ in range(2):
-        await world.deletions.look()
+        await world.deletions.schedule_marked()
     assert world.scheduled == [DELETION, DELETION], "the scheduler keeps one that is there"
     await world.delete_partition()
-    await world.deletions.look()
+    await world.deletions.schedule_marked()
     assert len(world.scheduled) == 2
 
 

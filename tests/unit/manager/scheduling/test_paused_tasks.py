@@ -118,7 +118,7 @@ async def test_a_pause_reaches_other_managers_within_their_interval_and_so_does_
         await clock.advance(300)
         assert (len(told.runs), len(other.runs)) == (1, 1)
         assert await told.pauses.resume([TIP])
-        await other.pauses.look()
+        await other.pauses.refresh()
         await clock.advance(1)
         assert (len(told.runs), len(other.runs)) == (2, 2)
 
@@ -144,8 +144,8 @@ async def test_outage_keeps_pauses_and_blocks_runs_on_stale_cache() -> None:
         await manager.pauses.pause(["other topic"])
         metadata.down = True
         with pytest.raises(RemoteStorageUnavailableError):
-            await manager.pauses.look()
-        assert manager.pauses.holds(partition("other topic"))
+            await manager.pauses.refresh()
+        assert manager.pauses.is_paused(partition("other topic"))
         await clock.advance(31)
         known = len(manager.runs)
         await clock.advance(200)
@@ -216,14 +216,14 @@ async def test_a_pause_is_not_undone_by_a_listing_that_began_before_it() -> None
     pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
     metadata.hold = asyncio.Event()
     async with asyncio.TaskGroup() as group:
-        group.create_task(pauses.look())
+        group.create_task(pauses.refresh())
         await clock.advance(0)
         pause = group.create_task(pauses.pause([TIP]))
         await clock.advance(0)
-        assert pauses.holds(TIP)
+        assert pauses.is_paused(TIP)
         metadata.hold.set()
     assert pause.result()
-    assert pauses.holds(TIP)
+    assert pauses.is_paused(TIP)
 
 
 async def test_failed_pause_write_applies_locally_and_raises() -> None:
@@ -232,20 +232,20 @@ async def test_failed_pause_write_applies_locally_and_raises() -> None:
     metadata.down = True
     with pytest.raises(RemoteStorageUnavailableError, match="paused at this manager only"):
         await pauses.pause([TIP])
-    assert pauses.holds(TIP)
+    assert pauses.is_paused(TIP)
     metadata.down = False
-    await pauses.look()
-    assert pauses.holds(TIP)
+    await pauses.refresh()
+    assert pauses.is_paused(TIP)
     assert await pauses.pause([TIP])
     metadata.down = True
     with pytest.raises(RemoteStorageUnavailableError, match="still paused"):
         await pauses.resume([TIP])
-    assert pauses.holds(TIP)
+    assert pauses.is_paused(TIP)
     metadata.down = False
     assert await pauses.resume([TIP])
-    assert not pauses.holds(TIP)
-    await pauses.look()
-    assert not pauses.holds(TIP)
+    assert not pauses.is_paused(TIP)
+    await pauses.refresh()
+    assert not pauses.is_paused(TIP)
 
 
 async def test_a_plugin_without_pauses_leaves_them_in_memory_and_says_so() -> None:

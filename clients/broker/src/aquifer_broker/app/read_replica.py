@@ -22,7 +22,7 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
 from aquifer_broker.handlers.remote_log import RemoteLog
-from aquifer_broker.read_replica.clients import ReplicaClient, SourceClient
+from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
 from aquifer_broker.read_replica.partitions import SourcePartitions
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.read_replica.topics import SourceTopicsFollower
@@ -62,7 +62,7 @@ async def start_read_replica(
     """
     config, enter = base.config, running.enter_async_context
     assert base.metadata_channel is not None
-    own = ReplicaClient(base.metadata_channel)
+    own = ReadReplicaClient(base.metadata_channel)
     properties = metadata_properties(config, "", uses_metadata_topic=False)
     role = RemoteRoleConfig.parse(properties)
 
@@ -113,7 +113,7 @@ async def start_read_replica(
     return ReadReplica(cluster_id, reading.remote_log(None), topics, logs, server.advertised)
 
 
-async def _bind(config: BrokerConfig, source: SourceClient, own: ReplicaClient) -> str:
+async def _bind(config: BrokerConfig, source: SourceClient, own: ReadReplicaClient) -> str:
     """Returns the source's cluster id."""
     wanted = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
     if (bound := await own.source()) and wanted in ("", bound):

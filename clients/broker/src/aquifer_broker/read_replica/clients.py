@@ -122,7 +122,7 @@ class SourceClient:
         return ends
 
 
-class ReplicaClient:
+class ReadReplicaClient:
     """Client of `ReadReplicaService`."""
 
     def __init__(self, channel: Channel) -> None:

@@ -17,7 +17,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
-from aquifer_broker.read_replica.clients import ReplicaClient, SourceClient
+from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.read_only import ReadOnlyPartition
@@ -51,7 +51,7 @@ class SourcePartitions:
         node_id: int,
         view: ClusterView,
         source: SourceClient,
-        own: ReplicaClient,
+        own: ReadReplicaClient,
         ends: TieredEnds,
         clock: Clock,
     ) -> None:
@@ -83,12 +83,12 @@ class SourcePartitions:
 
     async def catch_up(self, wanted: Collection[TopicIdPartition]) -> list[TopicIdPartition]:
         """Implements `CatchUp`. A load outlives its request, and serves the next."""
-        closed = [tip for tip in wanted if self._is_home(tip) and self._hosted(tip) is None]
+        closed = [tip for tip in wanted if self._is_served_here(tip) and self._hosted(tip) is None]
         if closed:
             await asyncio.wait([self._load(tip, None) for tip in closed], timeout=_WAIT_S)
         return [tip for tip in wanted if self._hosted(tip) is None]
 
-    def _is_home(self, tip: TopicIdPartition) -> bool:
+    def _is_served_here(self, tip: TopicIdPartition) -> bool:
         topic = self._view.topic_by_id(tip.topic_id)
         info = topic.partition(tip.partition) if topic else None
         return info is not None and info.leader == self._node_id
@@ -117,7 +117,9 @@ class SourcePartitions:
         for tip, opened in tuple(self._open.items()):
             if opened.hosted.was_read:
                 opened.hosted.was_read, opened.read_s = False, now_s
-            if now_s - opened.read_s > _IDLE_S or not (self._hosted(tip) and self._is_home(tip)):
+            if now_s - opened.read_s > _IDLE_S or not (
+                self._hosted(tip) and self._is_served_here(tip)
+            ):
                 self._partitions.discard_copy(opened.hosted, reopen=False)
                 del self._open[tip]
 

@@ -34,7 +34,8 @@ class TieredEnds:
             fetch_lineage(self._metadata, self._storage, last, start),
             self._stable_offset(last, end),
         )
-        lineage = LeaderEpochCache([*(e for e in epochs if e.start_offset < end), *following])
+        tiered = (entry for entry in epochs if entry.start_offset < end)
+        lineage = LeaderEpochCache([*tiered, *following])
         while stable_offset is None:
             # The snapshot of an earlier segment gives a lower bound.
             before = last.start_offset - 1

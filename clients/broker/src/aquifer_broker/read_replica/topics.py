@@ -12,14 +12,14 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.read_replica.clients import LogEnds, ReplicaClient, SourceClient
+from aquifer_broker.read_replica.clients import LogEnds, ReadReplicaClient, SourceClient
 from aquifer_broker.read_replica.partitions import POLL_S
 
 logger = structlog.get_logger(__name__)
 
 _REPORT_S: Final = 10.0
 _REPORTED_TOPICS: Final = 1000
-_PARTITIONS_A_CALL: Final = 10_000
+_PARTITIONS_PER_CALL: Final = 10_000
 _VIEW_WAIT_S: Final = 10.0
 
 
@@ -33,7 +33,7 @@ class SourceTopicsFollower:
         pattern: str,
         view: ClusterView,
         source: SourceClient,
-        own: ReplicaClient,
+        own: ReadReplicaClient,
     ) -> None:
         self._cluster_id = cluster_id
         self._pattern = re.compile(pattern)
@@ -76,8 +76,10 @@ class SourceTopicsFollower:
         view = self._view
         listed = await self._source.topics(self._cluster_id)
         self._is_kafka = listed.is_apache_kafka
-        wanted = {e.topic_id: e for e in listed.topics if self._pattern.fullmatch(e.name)}
-        removed = [topic for topic in view.topics.values() if topic.topic_id not in wanted]
+        wanted = {
+            topic.topic_id: topic for topic in listed.topics if self._pattern.fullmatch(topic.name)
+        }
+        removed = [topic.topic_id for topic in view.topics.values() if topic.topic_id not in wanted]
         grown = [
             topic
             for topic in wanted.values()
@@ -86,7 +88,7 @@ class SourceTopicsFollower:
         ]
         if not (removed or grown):
             return False
-        version = await self._own.alter(view.broker_epoch, removed=[e.topic_id for e in removed])
+        version = await self._own.alter(view.broker_epoch, removed=removed)
         for some in _in_steps(grown):
             version = await self._own.alter(view.broker_epoch, topics=some)
         logger.info("source_topics_followed", removed=len(removed), added_or_grown=len(grown))
@@ -140,7 +142,7 @@ def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
     step: list[SourceTopic] = []
     count = 0
     for topic in topics:
-        if step and count + topic.partitions > _PARTITIONS_A_CALL:
+        if step and count + topic.partitions > _PARTITIONS_PER_CALL:
             yield step
             step, count = [], 0
         step.append(topic)

@@ -219,7 +219,7 @@ class Conversions:
         """The verification runs beside the loop, because a repair can take long."""
         verification = task.verification
         if task.verifying is None:
-            work = verification.run(target, most_repeated=_REPEATED_LOOKUPS // len(self._tasks))
+            work = verification.run(target, max_repeated=_REPEATED_LOOKUPS // len(self._tasks))
             task.verifying = self._background.start(work)
         elif task.verifying.done():
             if task.verifying.exception() is None:

@@ -116,9 +116,10 @@ class LedPartitions:
                     "it keeps trying, so resolve the other findings, or see its log",
                 )
             elif holder and (failure := holder.log.losses.unreadable(holder.log.log_start_offset)):
+                offset, reason = failure
                 yield FindingCode.OFFSETS_UNREADABLE.found_in(
                     where,
-                    f"offset {failure[0]} of {where.topic}-{where.partition} cannot be read: {failure[1]}",
+                    f"offset {offset} of {where.topic}-{where.partition} cannot be read: {reason}",
                     f"restore the object, or give up its records with {accept_command(where.topic, where.partition)}",
                 )
         wanted = set(assigned) if self.hanging.found else ()

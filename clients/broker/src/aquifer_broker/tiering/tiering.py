@@ -209,7 +209,7 @@ class TieringComponents:
             return None
         self.backpressure = self._make_backpressure(
             target_s=target_ms / 1000,
-            most_reads=self._settings.max_reads,
+            max_reads=self._settings.max_reads,
             hot=self._hot,
         )
         await starting.enter_async_context(self.backpressure.loop)

@@ -105,7 +105,7 @@ class BoundsAudit:
             )
             for recorded in (await call_unary(self._stub.RecordKnownBounds, request)).with_losses:
                 lossy[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
-        if not lossy or await self._rehearses():
+        if not lossy or await self._is_rehearsal_now():
             return []
         return [
             finding
@@ -115,7 +115,7 @@ class BoundsAudit:
             )
         ]
 
-    async def _rehearses(self) -> bool:
+    async def _is_rehearsal_now(self) -> bool:
         """A rehearsal lacks the records that only the running cluster's brokers have."""
         if self._storage is not None:
             method = RemoteStorageServiceStub(self._storage).GetCapabilities

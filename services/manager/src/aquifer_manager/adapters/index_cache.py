@@ -62,8 +62,6 @@ class DiskIndexCache:
         self._sizes: OrderedDict[str, int] = OrderedDict()
         self._loads: dict[str, asyncio.Task[bytes]] = {}
         self.total_bytes = 0
-        self.hits = 0
-        self.misses = 0
 
     async def __aenter__(self) -> Self:
         for name, size_bytes in await asyncio.to_thread(self._scan):
@@ -89,10 +87,8 @@ class DiskIndexCache:
             self._sizes.move_to_end(name)
             data = await asyncio.to_thread(self._read, name)
             if data is not None:
-                self.hits += 1
                 return data
             self._forget(name)
-        self.misses += 1
         load = self._loads.get(name)
         if load is None:
             load = asyncio.create_task(self._load(name, metadata, index_type), name=f"load {name}")

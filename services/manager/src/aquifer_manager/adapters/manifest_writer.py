@@ -28,7 +28,7 @@ logger = structlog.get_logger(__name__)
 
 
 _MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
-_TIDY_INTERVAL_S: Final = 3600.0
+_CLEANUP_INTERVAL_S: Final = 3600.0
 
 
 class ManifestWriter:
@@ -45,7 +45,7 @@ class ManifestWriter:
         self._interval_s = interval_s
         self._due_s = 0.0
         self._unsupported_until_s = 0.0
-        self._tidy_due_s = 0.0
+        self._cleanup_due_s = 0.0
         self._settled = ("", 0)
         self._exported_version = 0
         self._written: tuple[int, bytes] | None = None
@@ -94,12 +94,12 @@ class ManifestWriter:
             return
         if self._written != (stored, data):
             await self._put(cluster_id, first, data)
-        if first.settled_version and self._clock.monotonic_s() >= self._tidy_due_s:
-            await self._tidy(cluster_id, first.settled_version)
+        if first.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
+            await self._delete_hand_overs(cluster_id, first.settled_version)
 
-    async def _tidy(self, cluster_id: str, settled_version: int) -> None:
+    async def _delete_hand_overs(self, cluster_id: str, settled_version: int) -> None:
         """Deletes the hand-overs that were obsolete an interval ago. A replica of the bucket may get a deletion before a manifest."""
-        self._tidy_due_s = self._clock.monotonic_s() + _TIDY_INTERVAL_S
+        self._cleanup_due_s = self._clock.monotonic_s() + _CLEANUP_INTERVAL_S
         (earlier_id, version), self._settled = self._settled, (cluster_id, settled_version)
         if earlier_id == cluster_id:
             obsolete = manifest_pb2.DeleteHandOversRequest(

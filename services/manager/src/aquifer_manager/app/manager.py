@@ -215,21 +215,18 @@ class Manager:
         )
         observe(self)
         await stack.enter_async_context(parts.scheduler)
-        await stack.enter_async_context(self._loop("leases", self.manager.expire_leases, 1.0))
-        await stack.enter_async_context(self._loop("deletion failures", failures.flush, 1.0))
-        deletions_s = settings.task_interval_ms / 1000
-        await stack.enter_async_context(
-            self._loop("partition deletions", parts.deletions.look, deletions_s)
-        )
-        await stack.enter_async_context(
-            self._loop("retention", parts.idle_partitions.confirm, settings.task_interval_ms / 1000)
-        )
-        # Refresh before the cached pauses become too stale for runs to start.
-        pauses_s = deletions_s * _BEFORE_PAUSES_AGE
-        await stack.enter_async_context(self._loop("pauses", parts.pauses.look, pauses_s))
-        await stack.enter_async_context(self._loop("remote indexes", remote_indexes.update, 1.0))
-        observe_s = settings.observe_interval_ms / 1000
-        await stack.enter_async_context(self._loop("logs", parts.observer.observe, observe_s))
+        task_interval_s = settings.task_interval_ms / 1000
+        for name, body, interval_s in (
+            ("leases", self.manager.expire_leases, 1.0),
+            ("deletion failures", failures.flush, 1.0),
+            ("partition deletions", parts.deletions.schedule_marked, task_interval_s),
+            ("retention", parts.idle_partitions.confirm, task_interval_s),
+            # Refresh before the cached pauses become too stale for runs to start.
+            ("pauses", parts.pauses.refresh, task_interval_s * _BEFORE_PAUSES_AGE),
+            ("remote indexes", remote_indexes.update, 1.0),
+            ("logs", parts.observer.observe, settings.observe_interval_ms / 1000),
+        ):
+            await stack.enter_async_context(self._loop(name, body, interval_s))
         if metadata.uses_metadata_topic:
             registered = parts.registry.partitions
             await stack.enter_async_context(
@@ -238,23 +235,24 @@ class Manager:
                 )
             )
         if channels:
+            metadata_channel, storage_channel = channels
             await self._start_manifest_writer(stack, channels)
             wal = WalFileManager(
-                GrpcWalCatalog(channels[0]),
-                store_of=partial(GrpcWalStore, channels[1]),
+                GrpcWalCatalog(metadata_channel),
+                store_of=partial(GrpcWalStore, storage_channel),
                 brokers=parts.registry.brokers,
                 reports=lambda address, led: brokers.logs_at(address).wal_reports(led),
             )
             epochs = EpochCollector(
-                GrpcJournalStore(channels[0]).epoch_use,
-                partial(GrpcWalStore, channels[1]),
-                partial(GrpcJournalMirror, channels[1]),
+                GrpcJournalStore(metadata_channel).epoch_use,
+                partial(GrpcWalStore, storage_channel),
+                partial(GrpcJournalMirror, storage_channel),
                 clock=self._clock,
                 scan_interval_s=settings.wal_scan_interval_ms / 1000,
             )
             await self._start_audits(
                 stack,
-                Surveyor(channels[0], metadata, brokers.connect, channels[1]),
+                Surveyor(metadata_channel, metadata, brokers.connect, storage_channel),
                 (
                     wal.deletions.findings,
                     epochs.deletions.findings,

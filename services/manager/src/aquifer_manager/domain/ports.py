@@ -89,6 +89,16 @@ def segment_attributes(segment: RemoteLogSegmentMetadata) -> dict[str, int | str
     }
 
 
+def segment_log_fields(segment: RemoteLogSegmentMetadata) -> dict[str, int | str]:
+    """Returns the fields that identify a segment in a log line."""
+    tip = segment.topic_id_partition
+    return {
+        "topic": tip.topic,
+        "partition": tip.partition,
+        "segment_id": str(segment.segment_id.id),
+    }
+
+
 class Telemetry(Protocol):
     """Spans and counters. Names without prefix: `copy.bytes`."""
 

@@ -251,7 +251,7 @@ class RemoteLogManager:
         up_to_date, others = [], []
         for partition in self._registry.partitions(topic):
             tip = partition.topic_id_partition
-            if tip in failing or self._pauses.holds(tip) or lag_of(partition, now_ms).segments:
+            if tip in failing or self._pauses.is_paused(tip) or lag_of(partition, now_ms).segments:
                 others.append(partition)
             else:
                 up_to_date.append(partition)

@@ -57,7 +57,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
-        del context
         check_same_backend(
             broker_uses_topic=request.uses_metadata_topic,
             manager_uses_topic=self._uses_metadata_topic,
@@ -76,7 +75,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
-        del context
         rolled = [convert.tip_from_pb(tip) for tip in request.rolled]
         lease_ms = self._manager.heartbeat(request.broker_id, request.incarnation, rolled)
         self._manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
@@ -85,7 +83,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnLeadershipChange(
         self, request: pb.OnLeadershipChangeRequest, context: Context
     ) -> pb.OnLeadershipChangeResponse:
-        del context
         self._manager.on_leadership_change(
             request.broker_id,
             request.incarnation,
@@ -97,7 +94,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnTopicConfigChange(
         self, request: pb.OnTopicConfigChangeRequest, context: Context
     ) -> pb.OnTopicConfigChangeResponse:
-        del context
         self._manager.on_topic_config_change(
             {
                 convert.uuid_from_pb(change.topic_id, "topic_id"): topic_config_from_pb(
@@ -111,7 +107,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def StopPartitions(
         self, request: pb.StopPartitionsRequest, context: Context
     ) -> pb.StopPartitionsResponse:
-        del context
         await self._manager.stop_partitions(
             request.broker_id,
             [convert.tip_from_pb(tip) for tip in request.partitions],
@@ -149,14 +144,12 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DeleteRecords(
         self, request: pb.DeleteRecordsRequest, context: Context
     ) -> pb.DeleteRecordsResponse:
-        del context
         self._manager.delete_records(messages.tip_of(request))
         return pb.DeleteRecordsResponse()
 
     async def CopySegmentAgain(
         self, request: pb.CopySegmentAgainRequest, context: Context
     ) -> pb.CopySegmentAgainResponse:
-        del context
         await self._manager.repairs.copy_again(
             messages.tip_of(request), request.leader_epoch, request.base_offset
         )
@@ -165,7 +158,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DiscardSegment(
         self, request: pb.DiscardSegmentRequest, context: Context
     ) -> pb.DiscardSegmentResponse:
-        del context
         segment = convert.segment_metadata_from_pb(request.metadata)
         await self._manager.repairs.discard(segment, request.leader_epoch)
         return pb.DiscardSegmentResponse()
@@ -173,14 +165,12 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DescribePartition(
         self, request: pb.DescribePartitionRequest, context: Context
     ) -> pb.DescribePartitionResponse:
-        del context
         view = await self._manager.describe_partition(messages.tip_of(request))
         return pb.DescribePartitionResponse(partition=messages.view_to_pb(view))
 
     async def ListPartitions(
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
-        del context
         if request.brief:
             up_to_date, views = self._manager.list_briefly(request.topic)
             for response in messages.up_to_date_pages(up_to_date):
@@ -193,7 +183,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def WatchPartitions(
         self, request: pb.WatchPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionsResponse]:
-        del context
         changes = self._manager.watch_partitions(request.topic)
         async with aclosing(changes):
             async for views in changes:
@@ -201,7 +190,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
                     yield pb.WatchPartitionsResponse(partitions=page)
 
     async def RunTask(self, request: pb.RunTaskRequest, context: Context) -> pb.RunTaskResponse:
-        del context
         tip, kind = messages.tip_of(request), messages.task_type_from_pb(request.type)
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)
@@ -217,7 +205,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        del context
         explanations = await self._manager.explain(
             messages.tip_of(request),
             offset=request.offset if request.HasField("offset") else None,
@@ -232,7 +219,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PauseTasks(
         self, request: pb.PauseTasksRequest, context: Context
     ) -> pb.PauseTasksResponse:
-        del context
         durable = await self._manager.pause_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics),
             paused_by=request.paused_by,
@@ -243,7 +229,6 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ResumeTasks(
         self, request: pb.ResumeTasksRequest, context: Context
     ) -> pb.ResumeTasksResponse:
-        del context
         durable = await self._manager.resume_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics)
         )

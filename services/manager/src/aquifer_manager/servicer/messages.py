@@ -20,8 +20,8 @@ from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.view import PartitionView
 from aquifer_manager.domain.scheduling.tasks import TaskAction, TaskState, TaskType
 
-_PARTITIONS_A_MESSAGE: Final = 500
-_UP_TO_DATE_A_MESSAGE: Final = 10_000
+_PARTITIONS_PER_MESSAGE: Final = 500
+_UP_TO_DATE_PER_MESSAGE: Final = 10_000
 
 
 class _OfPartition(Protocol):
@@ -49,7 +49,7 @@ def fetch_request_from_pb(message: pb.FetchRequest | pb.PlanFetchRequest) -> Fet
         local_log_start_offset=(
             message.local_log_start_offset if message.HasField("local_log_start_offset") else None
         ),
-        of_replica=serves_replica(),
+        of_read_replica=serves_replica(),
     )
 
 
@@ -147,7 +147,7 @@ def view_to_pb(view: PartitionView) -> pb.PartitionState:
 def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionState]]:
     """Lazily yields messages of at most 500 views."""
     left = map(view_to_pb, views)
-    while page := list(islice(left, _PARTITIONS_A_MESSAGE)):
+    while page := list(islice(left, _PARTITIONS_PER_MESSAGE)):
         yield page
 
 
@@ -155,9 +155,9 @@ def up_to_date_pages(
     partitions: Sequence[RegisteredPartition],
 ) -> Iterator[pb.ListPartitionsResponse]:
     """Large ones, because on a busy manager each message waits for a turn of the event loop."""
-    for start in range(0, len(partitions), _UP_TO_DATE_A_MESSAGE):
+    for start in range(0, len(partitions), _UP_TO_DATE_PER_MESSAGE):
         page = pb.ListPartitionsResponse()
-        for partition in partitions[start : start + _UP_TO_DATE_A_MESSAGE]:
+        for partition in partitions[start : start + _UP_TO_DATE_PER_MESSAGE]:
             page.up_to_date.add(
                 topic_id=str(partition.topic_id_partition.topic_id),
                 partition=partition.topic_id_partition.partition,

@@ -13,14 +13,14 @@ def _window(
     return Window(
         seconds=_WINDOW_S,
         delays_s=[late_ms / 1000] * samples,
-        most_reads=reads,
+        peak_reads=reads,
         read_bytes=read_bytes,
     )
 
 
 @pytest.fixture
 def limit() -> ReadLimit:
-    return ReadLimit(most=100, target_s=_TARGET_S)
+    return ReadLimit(max_reads=100, target_s=_TARGET_S)
 
 
 def _lower(limit: ReadLimit, windows: int = 10) -> None:
@@ -45,7 +45,7 @@ def test_limit_below_usage_is_halved(limit: ReadLimit) -> None:
 
 
 def test_second_without_delay_raises_limit_up_to_maximum() -> None:
-    limit = ReadLimit(most=3, target_s=_TARGET_S)
+    limit = ReadLimit(max_reads=3, target_s=_TARGET_S)
     _lower(limit)
     seen = []
     for _ in range(4 * _SECOND):
@@ -71,13 +71,13 @@ def test_one_wake_up_of_ten_may_be_late(limit: ReadLimit) -> None:
     few = Window(
         seconds=_WINDOW_S,
         delays_s=[0.05] * 3 + [0.0] * 37,
-        most_reads=8,
+        peak_reads=8,
         read_bytes=_MUCH,
     )
     more = Window(
         seconds=_WINDOW_S,
         delays_s=[0.05] * 4 + [0.0] * 36,
-        most_reads=8,
+        peak_reads=8,
         read_bytes=_MUCH,
     )
     assert few.delay_s == 0

@@ -169,7 +169,7 @@ async def test_peak_usage_resets() -> None:
         await permit.take()
     held[0].release()
     held[1].release()
-    assert permits.most_used == 3
-    permits.reset_most_used()
-    assert permits.most_used == 1
+    assert permits.peak_used == 3
+    permits.reset_peak()
+    assert permits.peak_used == 1
     assert len(taken) == 3

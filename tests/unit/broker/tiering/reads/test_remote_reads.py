@@ -278,7 +278,7 @@ async def test_read_extends_to_segment_end_if_budget_allows(path: _Path, make: M
     await reads.read(_fetch(700))
     await reads.read(_fetch(900))
 
-    asked = {r.fetch_offset: r.most_bytes // _SIZE for r in path.requests}
+    asked = {r.fetch_offset: r.max_result_bytes // _SIZE for r in path.requests}
     assert (asked[0], asked[700], asked[900]) == (2, 1, 1)
 
 
@@ -347,7 +347,7 @@ def _one_at_a_time() -> ReadBackpressure:
     """Hot traffic, and a limit of one read."""
     hot = HotTraffic(lambda: 0.0)
     hot.seen()
-    one = ReadBackpressure(target_s=1.0, most_reads=1, hot=hot)
+    one = ReadBackpressure(target_s=1.0, max_reads=1, hot=hot)
     one.permits.linger_s = 600.0
     return one
 

@@ -39,7 +39,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def DescribeLogs(
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
-        del context
         queries = [log_query_from_pb(query) for query in request.logs]
         logs, size_bytes = [], 0
         for query in queries:
@@ -105,7 +104,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def CopySegment(
         self, request: pb.CopySegmentRequest, context: Context
     ) -> AsyncIterator[pb.CopySegmentResponse]:
-        del context
         metadata = convert.segment_metadata_from_pb(
             convert.required(request, "metadata", request.metadata)
         )
@@ -117,7 +115,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def UpdateRemoteLogOffsets(
         self, request: pb.UpdateRemoteLogOffsetsRequest, context: Context
     ) -> pb.UpdateRemoteLogOffsetsResponse:
-        del context
         where = convert.tip_from_pb(request.topic_id_partition)
         if request.log_start_offset > 0 and not request.declares_log_starts:
             await self._logs.declare_start(where, request.leader_epoch, request.log_start_offset)
@@ -137,7 +134,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def RollSegment(
         self, request: pb.RollSegmentRequest, context: Context
     ) -> pb.RollSegmentResponse:
-        del context
         base_offset = await self._logs.roll_segment(
             convert.tip_from_pb(request.topic_id_partition), request.leader_epoch
         )
@@ -146,7 +142,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def ReportWalReferences(
         self, request: pb.ReportWalReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ReportWalReferencesResponse]:
-        del context
         partitions = list(dict.fromkeys(map(convert.tip_from_pb, request.partitions)))
         for report in await self._logs.wal_reports(partitions):
             yield pb.ReportWalReferencesResponse(report=wal_convert.report_to_pb(report))
@@ -154,7 +149,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def ListProducersBehind(
         self, request: pb.ListProducersBehindRequest, context: Context
     ) -> pb.ListProducersBehindResponse:
-        del request, context
         return pb.ListProducersBehindResponse(
             producers=[
                 pb.ProducerBehind(
@@ -174,7 +168,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def ListSignInFindings(
         self, request: pb.ListSignInFindingsRequest, context: Context
     ) -> pb.ListSignInFindingsResponse:
-        del request, context
         findings = await self._logs.sign_in_findings()
         return pb.ListSignInFindingsResponse(findings=map(finding_to_pb, findings))
 

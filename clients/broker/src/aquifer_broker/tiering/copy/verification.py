@@ -73,18 +73,18 @@ class Verification:
         self._seen_segments = 0
         self._discarded: list[RemoteLogSegmentMetadata] = []
 
-    async def run(self, end_offset: int, *, most_repeated: int) -> None:
+    async def run(self, end_offset: int, *, max_repeated: int) -> None:
         """Returns once the store has the log from its start up to an offset, exclusive. Repairs what it can, and waits for the rest.
 
         Args:
-            most_repeated: If earlier calls have seen more segments than this, those are not looked up again.
+            max_repeated: If earlier calls have seen more segments than this, those are not looked up again.
         """
         delay_s = _RETRY_S
         while True:
             # Only success restores these, so the pass after a failure or a cancellation is a full one.
             seen_below, seen_segments = self._seen_below, self._seen_segments
             self._seen_below = self._seen_segments = 0
-            if seen_segments <= most_repeated:
+            if seen_segments <= max_repeated:
                 seen_below = seen_segments = 0
             try:
                 if await self._pass(seen_below, end_offset):

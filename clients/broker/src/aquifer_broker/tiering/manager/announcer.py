@@ -18,10 +18,10 @@ logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 1.0
 _BACKOFF_MAX_S: Final = 5.0
-_ROLES_A_CALL: Final = 500
-_ROLLED_A_CALL: Final = 5_000
+_ROLES_PER_CALL: Final = 500
+_ROLLED_PER_CALL: Final = 5_000
 # The manager responds only after recording each partition's deletion in metadata.
-_DELETIONS_A_CALL: Final = 50
+_DELETIONS_PER_CALL: Final = 50
 # Changes are announced immediately; a periodic full comparison catches missed ones.
 _COMPARE_INTERVAL_S: Final = 30.0
 _TRIES: Final = 3
@@ -166,12 +166,12 @@ class Announcer:
 
     async def _send(self, changes: Announcement) -> None:
         await self._stop(changes.stopped)
-        for start in range(0, len(changes.roles), _ROLES_A_CALL):
-            roles = changes.roles[start : start + _ROLES_A_CALL]
+        for start in range(0, len(changes.roles), _ROLES_PER_CALL):
+            roles = changes.roles[start : start + _ROLES_PER_CALL]
             await self._manager.announce(roles)
             self._note(roles)
         configs = iter(changes.configs.items())
-        while some := dict(islice(configs, _ROLES_A_CALL)):
+        while some := dict(islice(configs, _ROLES_PER_CALL)):
             await self._manager.change_configs(some)
         self._note(changes.configured)
         # Last, because it fails while metadata is unavailable and must not block the rest.
@@ -188,14 +188,14 @@ class Announcer:
         stopped = [role.topic_id_partition for role in gone]
         # A deletion requested while a plain stop is in flight must still be announced.
         rest = [tip for tip in stopped if tip not in self._deletions]
-        for start in range(0, len(rest), _ROLES_A_CALL):
-            await self._stop_some(rest[start : start + _ROLES_A_CALL], delete_remote=False)
+        for start in range(0, len(rest), _ROLES_PER_CALL):
+            await self._stop_some(rest[start : start + _ROLES_PER_CALL], delete_remote=False)
 
     async def _delete(self) -> None:
         hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
-        for start in range(0, len(deletions), _DELETIONS_A_CALL):
-            some = deletions[start : start + _DELETIONS_A_CALL]
+        for start in range(0, len(deletions), _DELETIONS_PER_CALL):
+            some = deletions[start : start + _DELETIONS_PER_CALL]
             await self._stop_some(some, delete_remote=True)
             self._deletions -= set(some)
 
@@ -216,7 +216,7 @@ class Announcer:
         if not (self._rolled or is_new_rate) and time.monotonic() < self._heartbeat_due_s:
             return
         # The others, and segments rolled during the call, are announced by the next one.
-        rolled = set(islice(self._rolled, _ROLLED_A_CALL))
+        rolled = set(islice(self._rolled, _ROLLED_PER_CALL))
         self._rolled -= rolled
         try:
             lease_ms = await self._manager.heartbeat(rolled, rate)

@@ -5,6 +5,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+import grpc
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
@@ -18,7 +19,7 @@ from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.calls import Req, Res, call_stream, call_unary
 from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.manager import fetch_plan_from_pb, role_to_pb, topic_config_to_pb
 from aquifer_rpc.large_messages import large_bytes_or
@@ -80,7 +81,7 @@ class ManagerClient:
         self, broker_log_address: str, copy_bytes_per_second: int | None = None
     ) -> Registration:
         """Registers this incarnation. Idempotent."""
-        answer = await call_unary(
+        answer = await self._call(
             self._stub.RegisterBroker,
             pb.RegisterBrokerRequest(
                 broker_id=self._broker_id,
@@ -89,9 +90,6 @@ class ManagerClient:
                 uses_metadata_topic=self._uses_metadata_topic,
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
         # A manager of an earlier release does not check.
         check_same_backend(
@@ -112,7 +110,7 @@ class ManagerClient:
         Raises:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) not registered; register and announce everything again.
         """
-        answer = await call_unary(
+        answer = await self._call(
             self._stub.Heartbeat,
             pb.HeartbeatRequest(
                 broker_id=self._broker_id,
@@ -120,9 +118,6 @@ class ManagerClient:
                 rolled=[convert.tip_to_pb(tip) for tip in rolled],
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
         return answer.lease_ms
 
@@ -132,7 +127,7 @@ class ManagerClient:
         Raises:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) as `heartbeat`.
         """
-        await call_unary(
+        await self._call(
             self._stub.OnLeadershipChange,
             pb.OnLeadershipChangeRequest(
                 broker_id=self._broker_id,
@@ -140,14 +135,11 @@ class ManagerClient:
                 leaders=[role_to_pb(role) for role in roles if role.is_leader],
                 followers=[role_to_pb(role) for role in roles if not role.is_leader],
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
 
     async def change_configs(self, configs: dict[KafkaUuid, TopicConfig]) -> None:
         """Announce changed topic settings. Idempotent."""
-        await call_unary(
+        await self._call(
             self._stub.OnTopicConfigChange,
             pb.OnTopicConfigChangeRequest(
                 topics=[
@@ -155,67 +147,54 @@ class ManagerClient:
                     for topic_id, config in configs.items()
                 ]
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
 
     async def stop(self, partitions: Collection[TopicIdPartition], *, delete_remote: bool) -> None:
         """Announce that partitions have left this broker. Idempotent."""
-        await call_unary(
+        await self._call(
             self._stub.StopPartitions,
             pb.StopPartitionsRequest(
                 broker_id=self._broker_id,
                 partitions=[convert.tip_to_pb(tip) for tip in partitions],
                 delete_remote=delete_remote,
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
 
     async def delete_records(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, log_start_offset: int
     ) -> None:
         """Announce a new log start offset. Idempotent."""
-        await call_unary(
+        await self._call(
             self._stub.DeleteRecords,
             pb.DeleteRecordsRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition),
                 leader_epoch=leader_epoch,
                 log_start_offset=log_start_offset,
             ),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
         )
 
     async def copy_again(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, base_offset: int
     ) -> None:
         """Has a rolled segment copied under a new id, and waits for that."""
-        await call_unary(
+        await self._call(
             self._stub.CopySegmentAgain,
             pb.CopySegmentAgainRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition),
                 leader_epoch=leader_epoch,
                 base_offset=base_offset,
             ),
-            deadline_s=_COPY_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
+            _COPY_DEADLINE_S,
         )
 
     async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
         """Has a remote segment deleted, and waits for that. Idempotent."""
-        await call_unary(
+        await self._call(
             self._stub.DiscardSegment,
             pb.DiscardSegmentRequest(
                 metadata=convert.segment_metadata_to_pb(segment), leader_epoch=leader_epoch
             ),
-            deadline_s=_DISCARD_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
+            _DISCARD_DEADLINE_S,
         )
 
     async def register_wal_file(
@@ -223,12 +202,19 @@ class ManagerClient:
     ) -> None:
         """Announce an uploaded WAL file with every partition in it. Idempotent."""
         uploaded = WalFile(id=file, size_bytes=size_bytes, partitions=tuple(partitions))
-        await call_unary(
-            self._wal.RegisterWalFile,
-            RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded)),
-            deadline_s=_CALL_DEADLINE_S,
-            retry=False,
-            affinity=self._affinity,
+        await self._call(
+            self._wal.RegisterWalFile, RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded))
+        )
+
+    async def _call(
+        self,
+        method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
+        request: Req,
+        deadline_s: float = _CALL_DEADLINE_S,
+    ) -> Res:
+        """Calls the manager that this broker registers with, once."""
+        return await call_unary(
+            method, request, deadline_s=deadline_s, retry=False, affinity=self._affinity
         )
 
     async def fetch(

@@ -49,7 +49,7 @@ class ReadBackpressure:
         self,
         *,
         target_s: float,
-        most_reads: int,
+        max_reads: int,
         hot: HotTraffic,
         delay_s: Callable[[], Awaitable[float]] = _loop_delay_s,
         cheap_bytes_per_s: float = CHEAP_BYTES_PER_S,
@@ -65,12 +65,12 @@ class ReadBackpressure:
         self._hot = hot
         self._delay_s = delay_s
         self._limit = ReadLimit(
-            most=most_reads, target_s=target_s, cheap_bytes_per_s=cheap_bytes_per_s
+            max_reads=max_reads, target_s=target_s, cheap_bytes_per_s=cheap_bytes_per_s
         )
         self._read_bytes = 0
         self._logged_lowered = False
-        self.permits = ReadPermits(lambda: self.limit, on_used=self._woken)
         self.loop = SupervisedLoop("remote read yield", self._watch, interval_s=_IDLE_S)
+        self.permits = ReadPermits(lambda: self.limit, on_used=self.loop.wake)
 
     @property
     def limit(self) -> float:
@@ -81,12 +81,9 @@ class ReadBackpressure:
         """Count the bytes of a remote read."""
         self._read_bytes += size_bytes
 
-    def _woken(self) -> None:
-        self.loop.wake()
-
     async def _watch(self) -> None:
         """Samples one window; repeated while there are reads."""
-        if not self.permits.most_used:
+        if not self.permits.peak_used:
             self._limit.idle(_IDLE_S)
             self._publish_limit()
             return
@@ -99,7 +96,7 @@ class ReadBackpressure:
             window = Window(
                 seconds=took_s,
                 delays_s=delays_s,
-                most_reads=self.permits.most_used,
+                peak_reads=self.permits.peak_used,
                 read_bytes=read_bytes,
             )
             _DELAY.set(window.delay_s)
@@ -107,7 +104,7 @@ class ReadBackpressure:
         else:
             self._limit.idle(took_s)
         self._publish_limit()
-        self.permits.reset_most_used()
+        self.permits.reset_peak()
         self.permits.wake()
         self.loop.wake()
 

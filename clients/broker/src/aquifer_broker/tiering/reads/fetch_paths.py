@@ -137,7 +137,7 @@ async def _read_plan(reader: PlanReader, plan: FetchPlan, request: RemoteFetch) 
     if plan.segment is None:
         return FetchedRecords(plan=plan, pieces=())
     if plan.reusable and bytes_left(plan.segment, plan.fetch_offset) <= request.rest_bytes:
-        plan = replace(plan, max_bytes=request.most_bytes)
+        plan = replace(plan, max_bytes=request.max_result_bytes)
     return FetchedRecords(plan=plan, pieces=[piece async for piece in reader.records(plan)])
 
 

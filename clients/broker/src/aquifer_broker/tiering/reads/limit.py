@@ -20,13 +20,13 @@ class Window:
     Attributes:
         seconds: Length of the window.
         delays_s: Samples of the event loop's delay.
-        most_reads: Peak number of read permits in use.
+        peak_reads: Peak number of read permits in use.
         read_bytes: Bytes returned by remote reads.
     """
 
     seconds: float
     delays_s: Sequence[float]
-    most_reads: int
+    peak_reads: int
     read_bytes: int
 
     @property
@@ -48,18 +48,18 @@ class ReadLimit:
     """
 
     def __init__(
-        self, *, most: int, target_s: float, cheap_bytes_per_s: float = CHEAP_BYTES_PER_S
+        self, *, max_reads: int, target_s: float, cheap_bytes_per_s: float = CHEAP_BYTES_PER_S
     ) -> None:
         """Initialize.
 
         Args:
-            most: Maximum concurrent reads, at least 1.
+            max_reads: Maximum concurrent reads, at least 1.
             target_s: Target for the 90th percentile of the loop delay.
             cheap_bytes_per_s: See `CHEAP_BYTES_PER_S`.
         """
         self._cheap_bytes_per_s = cheap_bytes_per_s
-        self.value = most
-        self._most = most
+        self.value = max_reads
+        self._max_reads = max_reads
         self._target_s = target_s
         self._on_time_windows = 0
         self._idle_s = 0.0
@@ -68,7 +68,7 @@ class ReadLimit:
     @property
     def lowered(self) -> bool:
         """Whether loop delay has reduced the limit."""
-        return self.value < self._most
+        return self.value < self._max_reads
 
     def seen(self, window: Window) -> None:
         """Record a window with both remote reads and local traffic."""
@@ -76,17 +76,17 @@ class ReadLimit:
         rate = window.read_bytes / window.seconds
         self._bytes_per_s += _SMOOTHING * (rate - self._bytes_per_s)
         cheap = self._bytes_per_s < self._cheap_bytes_per_s
-        if window.delay_s > self._target_s and window.most_reads and not cheap:
-            self.value = max(1, min(self.value, window.most_reads) // 2)
+        if window.delay_s > self._target_s and window.peak_reads and not cheap:
+            self.value = max(1, min(self.value, window.peak_reads) // 2)
             self._on_time_windows = 0
             return
         self._on_time_windows += 1
         if cheap or self._on_time_windows >= _ON_TIME_WINDOWS:
-            self.value = min(self._most, self.value + 1)
+            self.value = min(self._max_reads, self.value + 1)
             self._on_time_windows = 0
 
     def idle(self, seconds: float) -> None:
         """Record time without local traffic or without remote reads."""
         self._idle_s += seconds
         if self._idle_s >= _FORGET_AFTER_S:
-            self.value = self._most
+            self.value = self._max_reads

@@ -67,7 +67,7 @@ class ReadPermits(WeightedSemaphore):
 
     Attributes:
         used: Permits held.
-        most_used: Peak number of permits held since `reset_most_used`.
+        peak_used: Peak number of permits held since `reset_peak`.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class ReadPermits(WeightedSemaphore):
         """
         super().__init__(math.inf)  # `_fits` applies the adaptive limit
         self.linger_s = linger_s
-        self.most_used = 0
+        self.peak_used = 0
         self._limit = limit
         self._on_used = on_used
 
@@ -94,13 +94,13 @@ class ReadPermits(WeightedSemaphore):
         """Create a single-use permit, not yet acquired."""
         return Permit(self, reader)
 
-    def reset_most_used(self) -> None:
-        self.most_used = self.used
+    def reset_peak(self) -> None:
+        self.peak_used = self.used
 
     def _fits(self, weight: int) -> bool:
         return self.used < self._limit()
 
     def _take(self, weight: int) -> None:
         super()._take(weight)
-        self.most_used = max(self.most_used, self.used)
+        self.peak_used = max(self.peak_used, self.used)
         self._on_used()

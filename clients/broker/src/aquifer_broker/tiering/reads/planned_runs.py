@@ -35,7 +35,7 @@ class _Run:
     asked: RemoteFetch
     plan: FetchPlan
     spans: tuple[_Span, ...]
-    goes_on: bool
+    is_truncated: bool
     until_s: float
 
     def serves(self, request: RemoteFetch) -> bool:
@@ -53,7 +53,7 @@ class _Run:
         if number < 0 or offset > spans[number].last_offset:
             return None
         segment, is_last = spans[number].segment, number + 1 == len(spans)
-        if is_last and self.goes_on and bytes_left(segment, offset) < 2 * request.max_bytes:
+        if is_last and self.is_truncated and bytes_left(segment, offset) < 2 * request.max_bytes:
             return None  # the next segment is worth prefetching
         return replace(
             self.plan,
@@ -112,7 +112,7 @@ class PlannedRuns:
             asked=request,
             plan=replace(plan, following=()),
             spans=spans,
-            goes_on=covered >= self.reach_bytes(request) or len(spans) >= MAX_RUN_SEGMENTS,
+            is_truncated=covered >= self.reach_bytes(request) or len(spans) >= MAX_RUN_SEGMENTS,
             until_s=until_s,
         )
         tip = request.topic_id_partition

@@ -171,7 +171,7 @@ class RemoteReads:
             self._fetch_with_permit(request, permit),
             name=f"remote read {request.topic_id_partition}",
         )
-        read = _Read(request, reader, task, request.most_bytes, permit)
+        read = _Read(request, reader, task, request.max_result_bytes, permit)
         self._reads[read] = None
         self._shares.take(reader, read.reserved_bytes)
         task.add_done_callback(lambda _: self._done(read))

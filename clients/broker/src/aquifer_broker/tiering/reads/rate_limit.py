@@ -13,7 +13,7 @@ from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 
 _WINDOW_S: Final = 11.0
 """Kafka's default quota window: the most unused time that a later burst makes up for."""
-_MOST_THROTTLE_MS: Final = 500
+_MAX_THROTTLE_MS: Final = 500
 """A throttled client also holds back its reads of local partitions, and must notice a raised limit."""
 
 
@@ -41,7 +41,7 @@ class RateLimitedFetchPath:
             raise QuotaExceededError(
                 f"remote reads exceed remote.log.manager.fetch.max.bytes.per.second={bucket.rate}",
                 reason=ErrorReason.FETCH_QUOTA,
-                retry_after_ms=min(math.ceil(wait_s * 1000), _MOST_THROTTLE_MS),
+                retry_after_ms=min(math.ceil(wait_s * 1000), _MAX_THROTTLE_MS),
             )
         # Charged first, or concurrent reads would all pass.
         bucket.take(request.max_bytes)

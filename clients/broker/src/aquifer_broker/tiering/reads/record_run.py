@@ -16,7 +16,7 @@ Piece = bytes | memoryview
 
 # Base offset, length, attributes and last offset delta. Storage has validated the other fields.
 _HEADER: Final = struct.Struct(">qi9xhi")
-_BORDER_INTERVAL_BYTES: Final = 64 * 1024
+_BOUNDARY_INTERVAL_BYTES: Final = 64 * 1024
 
 
 class RunPart(NamedTuple):
@@ -28,7 +28,7 @@ class RunPart(NamedTuple):
     may_have_transactions: bool = False
 
 
-class _Border(NamedTuple):
+class _Boundary(NamedTuple):
     end_offset: int
     """Offset after the batch that ends here."""
     position: int
@@ -56,11 +56,11 @@ class RecordRun:
             size_bytes += len(piece)
         self.size_bytes = size_bytes
         self.fetch_offset = fetch_offset
-        self._borders = [_Border(fetch_offset, 0)]
+        self._boundaries = [_Boundary(fetch_offset, 0)]
         end_offset, noted = fetch_offset, 0
         for end_offset, end in self._walk(0):
-            if end - noted >= _BORDER_INTERVAL_BYTES:
-                self._borders.append(_Border(end_offset, end))
+            if end - noted >= _BOUNDARY_INTERVAL_BYTES:
+                self._boundaries.append(_Boundary(end_offset, end))
                 noted = end
         self.end_offset = end_offset
 
@@ -70,8 +70,8 @@ class RecordRun:
         limit = start + max_bytes
         if limit >= self.size_bytes:
             return self._between(start, self.size_bytes, self.end_offset)
-        known = bisect_right(self._borders, limit, key=lambda border: border.position) - 1
-        end_offset, end = self._borders[known]
+        known = bisect_right(self._boundaries, limit, key=lambda boundary: boundary.position) - 1
+        end_offset, end = self._boundaries[known]
         if end < start:
             end_offset, end = fetch_offset, start
         for next_offset, next_end in self._walk(end):
@@ -82,8 +82,11 @@ class RecordRun:
 
     def _position_of(self, fetch_offset: int) -> int:
         """Position of the first batch that ends after an offset."""
-        known = bisect_right(self._borders, fetch_offset, key=lambda border: border.end_offset) - 1
-        position = self._borders[max(known, 0)].position
+        known = (
+            bisect_right(self._boundaries, fetch_offset, key=lambda boundary: boundary.end_offset)
+            - 1
+        )
+        position = self._boundaries[max(known, 0)].position
         for end_offset, end in self._walk(position):
             if end_offset > fetch_offset:
                 break

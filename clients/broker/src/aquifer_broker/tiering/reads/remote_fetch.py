@@ -29,7 +29,7 @@ class RemoteFetch:
     rest_bytes: int = 0
 
     @property
-    def most_bytes(self) -> int:
+    def max_result_bytes(self) -> int:
         """Maximum size of the result, except for an oversized first batch."""
         return max(self.max_bytes, self.rest_bytes)
 

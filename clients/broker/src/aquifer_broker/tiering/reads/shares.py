@@ -1,5 +1,6 @@
 """Per-reader fair shares of concurrent remote reads and their bytes."""
 
+from collections import Counter
 from collections.abc import Hashable
 from typing import Final
 
@@ -17,30 +18,29 @@ class ReadShares:
     def __init__(self, *, max_reads: int, budget_bytes: int) -> None:
         self._max_reads = max_reads
         self._budget_bytes = budget_bytes
-        self._held: dict[Hashable, list[int]] = {}
+        self._reads_of: Counter[Hashable] = Counter()
+        self._bytes_of: Counter[Hashable] = Counter()
         self.reads = 0
         self.reserved_bytes = 0
 
     def take(self, reader: Hashable, size_bytes: int) -> None:
         """Counts a reader's new read."""
-        held = self._held.setdefault(reader, [0, 0])
-        held[0] += 1
+        self._reads_of[reader] += 1
         self.reads += 1
         self.resize(reader, size_bytes)
 
     def resize(self, reader: Hashable, grown_bytes: int) -> None:
         """Adjust a reservation to the read's actual size."""
-        self._held[reader][1] += grown_bytes
+        self._bytes_of[reader] += grown_bytes
         self.reserved_bytes += grown_bytes
 
     def release(self, reader: Hashable, size_bytes: int) -> None:
         """Releases one of a reader's reads."""
-        held = self._held[reader]
-        held[0] -= 1
+        self._reads_of[reader] -= 1
         self.reads -= 1
         self.resize(reader, -size_bytes)
-        if not held[0]:
-            del self._held[reader]
+        if not self._reads_of[reader]:
+            del self._reads_of[reader], self._bytes_of[reader]
 
     def is_full(self, size_bytes: int) -> bool:
         """Whether no reader may start a read of this size; a sole read is always admitted."""
@@ -50,7 +50,7 @@ class ReadShares:
 
     def has_its_share(self, reader: Hashable) -> bool:
         """Whether a reader has reached its share of the pool."""
-        reads, held_bytes = self._held.get(reader, (0, 0))
+        reads, held_bytes = self._reads_of[reader], self._bytes_of[reader]
         return reads > 0 and (
             reads >= _ALPHA * (self._max_reads - self.reads)
             or held_bytes >= _ALPHA * (self._budget_bytes - self.reserved_bytes)

@@ -63,19 +63,14 @@ class LogRestoration:
             )
         return await self._without_abandoned_start(remote, awaited.log)
 
-    async def restore(self, awaited: AwaitedLog, admit: Callable[[], None]) -> None:
-        """Continue the log after the last remote record, unless it already extends further. Idempotent.
-
-        Raises:
-            RemoteStorageUnavailableError: See `final_remote_part`; nothing was changed.
-            AquiferError: Remote storage failed; the log may be empty and must not be used.
-        """
-        await self.resume_after(await self.final_remote_part(awaited), awaited.log, admit)
-
     async def resume_after(
         self, remote: RemotePart, log: PartitionLog, admit: Callable[[], None]
     ) -> None:
-        """As `restore`, given the result of `final_remote_part`."""
+        """Continues a log after the last record of `final_remote_part`, unless it already extends further. Idempotent.
+
+        Raises:
+            AquiferError: Remote storage failed; the log may be empty and must not be used.
+        """
         if continues(log, remote):
             return
         tip = log.topic_id_partition

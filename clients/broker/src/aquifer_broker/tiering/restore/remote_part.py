@@ -22,7 +22,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 logger = structlog.get_logger(__name__)
 
-_ASK_S: Final = 15.0
+_TIMEOUT_S: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,12 +71,12 @@ async def find_remote_part(
         RemoteStorageUnavailableError: There was no response in time.
     """
     try:
-        async with asyncio.timeout(_ASK_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             async with closing(metadata.list_remote_log_segments(topic_id_partition)) as listing:
                 listed = [segment async for segment in listing]
             recorded_start = await metadata.earliest_log_offset(topic_id_partition)
     except TimeoutError as error:
-        raise _unanswered(f"metadata of {topic_id_partition}") from error
+        raise _timed_out(f"metadata of {topic_id_partition}") from error
     return RemotePart(
         finished=[
             segment
@@ -158,7 +158,7 @@ async def _fetch(
     storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, index_type: IndexType
 ) -> bytes | None:
     try:
-        async with asyncio.timeout(_ASK_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             return await storage.fetch_index(segment, index_type)
     except RemoteResourceNotFoundError as error:
         if error.reason is not ErrorReason.INDEX_NOT_FOUND:
@@ -170,7 +170,7 @@ async def _fetch(
         )
         return None
     except TimeoutError as error:
-        raise _unanswered(f"{index_type.name} of segment {segment.segment_id.id}") from error
+        raise _timed_out(f"{index_type.name} of segment {segment.segment_id.id}") from error
 
 
 def epochs_named_by(segments: Iterable[RemoteLogSegmentMetadata]) -> list[LeaderEpochEntry]:
@@ -186,7 +186,7 @@ def _reach(segment: RemoteLogSegmentMetadata) -> tuple[int, int]:
     return max(segment.segment_leader_epochs), segment.end_offset
 
 
-def _unanswered(what: str) -> RemoteStorageUnavailableError:
+def _timed_out(what: str) -> RemoteStorageUnavailableError:
     return RemoteStorageUnavailableError(
-        f"{what}: timed out after {_ASK_S:g} s", reason=ErrorReason.PEER_UNAVAILABLE
+        f"{what}: timed out after {_TIMEOUT_S:g} s", reason=ErrorReason.PEER_UNAVAILABLE
     )

@@ -7,7 +7,7 @@ describe its end, so the state at an earlier offset is rebuilt from an older sna
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.errors import (
@@ -34,8 +34,12 @@ logger = structlog.get_logger(__name__)
 _READ_BYTES: Final = 4 << 20
 _CALL_TIMEOUT_S: Final = 30.0
 
-_Part = tuple[RemoteLogSegmentMetadata, int]
-"""A segment and the last offset to read from it."""
+
+class _Part(NamedTuple):
+    """A segment and the last offset to read from it."""
+
+    segment: RemoteLogSegmentMetadata
+    last_offset: int
 
 
 class SegmentPrefix:
@@ -82,7 +86,9 @@ class SegmentPrefix:
     ) -> ProducerState:
         """The producers after `last_offset`, without the segment's own snapshot. Raises as `restart`."""
         try:
-            producers, parts = await self._base((segment, last_offset), epochs, log_start_offset)
+            producers, parts = await self._base(
+                _Part(segment, last_offset), epochs, log_start_offset
+            )
             await self._replay(producers, parts)
         except TimeoutError as error:
             raise RemoteStorageUnavailableError(
@@ -97,20 +103,22 @@ class SegmentPrefix:
     ) -> tuple[ProducerState, list[_Part]]:
         """The newest snapshot that lies wholly in the lineage, and the parts of segments after it, oldest first."""
         parts = [last]
-        while (offset := parts[0][0].start_offset - 1) >= log_start_offset:
+        while (offset := parts[0].segment.start_offset - 1) >= log_start_offset:
             epoch = epochs.epoch_for_offset(offset)
             if epoch is None:
                 break
             async with asyncio.timeout(_CALL_TIMEOUT_S):
                 before = await self._metadata.remote_log_segment_metadata(
-                    last[0].topic_id_partition, epoch, offset
+                    last.segment.topic_id_partition, epoch, offset
                 )
             if before is None:
                 break
-            if before.end_offset <= min(readable_until(before, epochs.entries, offset), last[1]):
+            if before.end_offset <= min(
+                readable_until(before, epochs.entries, offset), last.last_offset
+            ):
                 return await self._snapshot_of(before), parts
-            parts.insert(0, (before, offset))
-        return ProducerState(parts[0][0].start_offset), parts
+            parts.insert(0, _Part(before, offset))
+        return ProducerState(parts[0].segment.start_offset), parts
 
     async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState:
         """Without a usable snapshot a retried batch may be duplicated, but the follower can start."""

@@ -123,7 +123,7 @@ class IndexDirectory:
             or file.last_offset + 1 != first_offset
             or not file.takes(chunks, last_offset)
             or file.size_bytes + len(chunks) * REMOTE_LOG_INDEX_ENTRY_BYTES > self._rotate_bytes
-            or self._is_of_another_time(file, chunks[0].first_timestamp_ms if chunks else -1)
+            or self._exceeds_time_span(file, chunks[0].first_timestamp_ms if chunks else -1)
         ):
             self._path.mkdir(parents=True, exist_ok=True)
             file = IndexFile(self._path, first_offset)
@@ -182,7 +182,7 @@ class IndexDirectory:
                 return file.next_with_transactions(offset)
         return None
 
-    def _is_of_another_time(self, file: IndexFile, timestamp_ms: int) -> bool:
+    def _exceeds_time_span(self, file: IndexFile, timestamp_ms: int) -> bool:
         if file.first_timestamp_ms < 0 or timestamp_ms < 0:
             return False
         return timestamp_ms - file.first_timestamp_ms > self._rotate_ms

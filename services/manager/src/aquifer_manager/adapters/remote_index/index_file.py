@@ -290,11 +290,11 @@ class IndexFile:
             self.max_timestamp_ms = max(self.max_timestamp_ms, entry.last_timestamp_ms)
             self._indexed_offset = max(self._indexed_offset, entry.first_offset)
 
-    def _read(self, path: Path, position: int = 0, most_bytes: int = -1) -> bytes:
+    def _read(self, path: Path, position: int = 0, max_bytes: int = -1) -> bytes:
         try:
             with path.open("rb") as stream:
                 stream.seek(position)
-                return stream.read(most_bytes)
+                return stream.read(max_bytes)
         except FileNotFoundError as error:
             raise CorruptIndexError(f"{path.name} is missing") from error
 

@@ -32,7 +32,7 @@ from aquifer_manager.domain.backoff import RETRIABLE, retry_until
 from aquifer_manager.domain.copy.upload_slots import UploadSlots
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.state import PartitionWork, Uncommitted
-from aquifer_manager.domain.ports import BrokerLogs
+from aquifer_manager.domain.ports import BrokerLogs, segment_log_fields
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 
@@ -147,7 +147,7 @@ class SegmentCopy:
             work.uncommitted[segment.segment_id.id] = stored
             del work.failed[segment.segment_id.id]
         else:
-            await self._try_roll_back(work, segment, segment.broker_id, sure=True)
+            await self._try_roll_back(work, segment, segment.broker_id, upload_ended=True)
 
     async def settle(self, work: PartitionWork, broker_id: int) -> None:
         """Finish the work of earlier runs: commit stored copies and roll back failed ones.
@@ -158,7 +158,7 @@ class SegmentCopy:
         for uncommitted in list(work.uncommitted.values()):
             await self._commit(work, uncommitted, repeated=True)
         for segment in list(work.failed.values()):
-            await self._roll_back(work, segment, broker_id, sure=False)
+            await self._roll_back(work, segment, broker_id, upload_ended=False)
 
     async def _add(self, segment: RemoteLogSegmentMetadata, assignment: Assignment) -> None:
         try:
@@ -195,14 +195,14 @@ class SegmentCopy:
         except Exception as error:
             logger.warning(
                 "segment_copy_failed",
-                topic=segment.topic_id_partition.topic,
-                partition=segment.topic_id_partition.partition,
-                segment_id=str(segment.segment_id.id),
+                **segment_log_fields(segment),
                 start_offset=segment.start_offset,
                 error=str(error),
             )
-            sure = isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
-            await self._try_roll_back(assignment.work, segment, assignment.broker_id, sure=sure)
+            upload_ended = isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
+            await self._try_roll_back(
+                assignment.work, segment, assignment.broker_id, upload_ended=upload_ended
+            )
             raise
 
     async def _commit(
@@ -246,18 +246,28 @@ class SegmentCopy:
                 del work.uncommitted[later.metadata.segment_id.id]
                 self.leave(work, later)
         work.failed[segment.segment_id.id] = segment
-        await self._try_roll_back(work, segment, segment.broker_id, sure=True)
+        await self._try_roll_back(work, segment, segment.broker_id, upload_ended=True)
 
     async def _try_roll_back(
-        self, work: PartitionWork, segment: RemoteLogSegmentMetadata, broker_id: int, *, sure: bool
+        self,
+        work: PartitionWork,
+        segment: RemoteLogSegmentMetadata,
+        broker_id: int,
+        *,
+        upload_ended: bool,
     ) -> None:
         try:
-            await self._roll_back(work, segment, broker_id, sure=sure)
+            await self._roll_back(work, segment, broker_id, upload_ended=upload_ended)
         except Exception as error:
             self._left_over(segment, error)
 
     async def _roll_back(
-        self, work: PartitionWork, segment: RemoteLogSegmentMetadata, broker_id: int, *, sure: bool
+        self,
+        work: PartitionWork,
+        segment: RemoteLogSegmentMetadata,
+        broker_id: int,
+        *,
+        upload_ended: bool,
     ) -> None:
         """Rolls back an unfinished copy. Once it is marked, expiration completes the deletion if this fails.
 
@@ -270,7 +280,7 @@ class SegmentCopy:
             work: tracks unresolved copies.
             segment: the copy.
             broker_id: the leader to work for.
-            sure: the upload has ended; otherwise the entry is left to the next expiration, which deletes once more.
+            upload_ended: the upload has ended; otherwise the entry is left to the next expiration, which deletes once more.
 
         Raises:
             AquiferError: it could not be marked.
@@ -291,7 +301,7 @@ class SegmentCopy:
         self._forget(work, segment)
         try:
             await self._deletion.delete_objects(segment)
-            if sure and recorded:
+            if upload_ended and recorded:
                 await self._deletion.finish(
                     segment, reason=COPY_FAILED, broker_id=broker_id, leader_epoch=None
                 )
@@ -302,9 +312,7 @@ class SegmentCopy:
         """The copy's owner finished it, so the highest remote offset must be looked up again."""
         logger.info(
             "copy_was_finished",
-            topic=segment.topic_id_partition.topic,
-            partition=segment.topic_id_partition.partition,
-            segment_id=str(segment.segment_id.id),
+            **segment_log_fields(segment),
             end_offset=segment.end_offset,
         )
         self._forget(work, segment)
@@ -314,9 +322,7 @@ class SegmentCopy:
     def _left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
         logger.warning(
             "failed_copy_left_over",
-            topic=segment.topic_id_partition.topic,
-            partition=segment.topic_id_partition.partition,
-            segment_id=str(segment.segment_id.id),
+            **segment_log_fields(segment),
             error=str(error),
         )
 

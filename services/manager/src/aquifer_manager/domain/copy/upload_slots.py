@@ -15,7 +15,7 @@ from aquifer_core.ports import Clock
 
 from aquifer_manager.domain.scheduling.tasks import TaskKey
 
-_CALLED_FOR_S: Final = 5.0
+_OFFER_TIMEOUT_S: Final = 5.0
 
 
 class Upload:
@@ -68,7 +68,7 @@ class UploadSlots:
         # Waiting runs in FIFO order, with the time each was offered a slot.
         self._waiting: dict[str, dict[TaskKey, float | None]] = defaultdict(dict)
         self._stalled = 0
-        self._further = 0
+        self._extra = 0
         self._on_free: Callable[[TaskKey], None] = lambda _: None
         self._on_lent: Callable[[], None] = lambda: None
         self._has_room: Callable[[], bool] = lambda: True
@@ -96,7 +96,7 @@ class UploadSlots:
 
     def lent(self) -> int:
         """Lane slots that runs have lent out, minus the extra slots that they have borrowed."""
-        return self._stalled - self._further
+        return self._stalled - self._extra
 
     @contextmanager
     def run_at(self, address: str, key: TaskKey) -> Iterator[bool]:
@@ -119,8 +119,8 @@ class UploadSlots:
         if not self._has_room():
             return None
         self._active[address] += 1
-        self._further += 1
-        return UploadSlot(lambda: self._leave_further(address))
+        self._extra += 1
+        return UploadSlot(lambda: self._leave_extra(address))
 
     @asynccontextmanager
     async def upload(self) -> AsyncIterator[Upload]:
@@ -136,8 +136,8 @@ class UploadSlots:
             finally:
                 self._mark(made, stalled=False)
 
-    def _leave_further(self, address: str) -> None:
-        self._further -= 1
+    def _leave_extra(self, address: str) -> None:
+        self._extra -= 1
         self._leave(address)
         self._on_lent()
 
@@ -145,7 +145,7 @@ class UploadSlots:
         self._active[address] -= 1
         self._drop_absent(address)
         waiting = self._waiting[address]
-        key = next((key for key, called_s in waiting.items() if called_s is None), None)
+        key = next((key for key, offered_s in waiting.items() if offered_s is None), None)
         if key is not None:
             waiting[key] = self._clock.monotonic_s()
             self._on_free(key)
@@ -161,7 +161,7 @@ class UploadSlots:
 
     def _drop_absent(self, address: str) -> None:
         """Drop runs that did not take an offered slot: the task was removed or paused."""
-        before_s = self._clock.monotonic_s() - _CALLED_FOR_S
+        before_s = self._clock.monotonic_s() - _OFFER_TIMEOUT_S
         waiting = self._waiting[address]
         for key in [key for key, at_s in waiting.items() if at_s is not None and at_s < before_s]:
             del waiting[key]

@@ -24,10 +24,9 @@ from aquifer_manager.domain.explain.reading import ReadExplainer
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.explain.remote import explain_not_deleted
 from aquifer_manager.domain.explain.rewrites import explain_rewrites
-from aquifer_manager.domain.partitions.assignment import Assignment, RegisteredPartition
+from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
-from aquifer_manager.domain.partitions.state import PartitionWork
 from aquifer_manager.domain.partitions.topic_config import EffectiveRetention
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
@@ -135,16 +134,22 @@ class Explainer:
         keys = [TaskKey(tip, kind) for kind in TaskType]
         assignment = self._registry.observed_leader(tip)
         log = await self._log(assignment)
-        retention = self._retention(partition)
+        retention = None if partition is None else self._expiration.retention(partition.config)
         now_ms = self._clock.now_ms()
-        listing = await self._listed(
-            tip,
-            choice,
-            work=None if partition is None else partition.work,
-            log=None if isinstance(log, Unknown) else log,
-            kept_from_ms=_kept_from_ms(retention, now_ms),
-            to_offset=to_offset,
-        )
+        listing: Listing | Unknown
+        try:
+            listing = await read_listing(
+                self._metadata,
+                tip,
+                choice,
+                work=None if partition is None else partition.work,
+                log=None if isinstance(log, Unknown) else log,
+                kept_from_ms=_kept_from_ms(retention, now_ms),
+                to_offset=to_offset,
+            )
+        except AquiferError as error:
+            reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
+            listing = Unknown(reason=reason, text=error.message, error=error)
         return Evidence(
             now_ms=now_ms,
             config=None if partition is None else partition.config,
@@ -163,9 +168,6 @@ class Explainer:
             copy_abandoned_after_ms=self._expiration.copy_abandoned_after_ms,
         )
 
-    def _retention(self, partition: RegisteredPartition | None) -> EffectiveRetention | None:
-        return None if partition is None else self._expiration.retention(partition.config)
-
     async def _log(self, assignment: Assignment | None) -> LogDescription | Unknown:
         if assignment is None:
             text = "its leader is not registered with this manager"
@@ -177,30 +179,6 @@ class Explainer:
         except AquiferError as error:
             text = f"broker {assignment.broker_id} at {assignment.address}: {error.message}"
             return Unknown(reason=WhyReason.BROKER_UNREACHABLE, text=text, error=error)
-
-    async def _listed(
-        self,
-        tip: TopicIdPartition,
-        choice: Choice,
-        *,
-        work: PartitionWork | None,
-        log: LogDescription | None,
-        kept_from_ms: int | None,
-        to_offset: int | None,
-    ) -> Listing | Unknown:
-        try:
-            return await read_listing(
-                self._metadata,
-                tip,
-                choice,
-                work=work,
-                log=log,
-                kept_from_ms=kept_from_ms,
-                to_offset=to_offset,
-            )
-        except AquiferError as error:
-            reason = reason_of_error(error.reason.value, WhyReason.METADATA_UNREACHABLE)
-            return Unknown(reason=reason, text=error.message, error=error)
 
     async def _plan(
         self, assignment: Assignment | None, log: LogDescription | Unknown

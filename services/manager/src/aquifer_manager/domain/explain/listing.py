@@ -18,8 +18,8 @@ from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.state import PartitionWork
 
-_MOST_CHOSEN: Final = 1000
-_MOST_UNFINISHED: Final = 20
+_MAX_CHOSEN: Final = 1000
+_MAX_UNFINISHED: Final = 20
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 Choice = Callable[[RemoteLogSegmentMetadata], bool]
@@ -53,7 +53,7 @@ class MostOverdue:
             self._finished += 1
             return self._finished == 1
         self._unfinished += 1
-        return self._unfinished <= _MOST_UNFINISHED
+        return self._unfinished <= _MAX_UNFINISHED
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ async def read_listing(
             async for segment in listing:
                 if to_offset is not None and segment.start_offset > to_offset:
                     break
-                if len(found.chosen) < _MOST_CHOSEN and choice(segment):
+                if len(found.chosen) < _MAX_CHOSEN and choice(segment):
                     found.chosen.append(segment)
                 if found.copying is None and work and segment.segment_id.id in work.in_progress:
                     found.copying = segment.start_offset
@@ -116,7 +116,7 @@ async def read_listing(
                     and log is not None
                     and lineage is not None
                     and segment.state is _FINISHED
-                    and age_mark_ms(segment) > kept_from_ms
+                    and segment.age_mark_ms > kept_from_ms
                     and _is_within(segment, log, lineage)
                 ):
                     found.staying = segment
@@ -140,9 +140,3 @@ def _is_within(
         log_end_offset=log.log_end_offset,
         lineage=lineage,
     )
-
-
-def age_mark_ms(segment: RemoteLogSegmentMetadata) -> int:
-    """The timestamp that time retention uses."""
-    known = segment.max_timestamp_ms >= 0
-    return segment.max_timestamp_ms if known else segment.event_timestamp_ms

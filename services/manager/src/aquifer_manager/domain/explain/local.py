@@ -1,6 +1,6 @@
 """Explains why a segment is not yet copied or is still on a broker's disk."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -61,11 +61,16 @@ def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
 
 def explain_local(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
     """Explains why a segment is still local: it is uncopied, or within local retention."""
-    for answer in _ANSWERS:
-        found = answer(evidence, log, segment)
-        if found is not None:
-            return found
-    return _waiting(evidence, segment)
+    return (
+        _not_tiered(evidence, segment)
+        or _remote(evidence, log, segment)
+        or _not_to_be_copied(evidence, log, segment)
+        or _fenced(evidence, segment)
+        or _on_its_way(evidence, segment)
+        or _paused(evidence, segment)
+        or _failing(evidence, segment)
+        or _waiting(evidence, segment)
+    )
 
 
 def _explanation(segment: LocalSegment, reason: WhyReason, text: str) -> Explanation:
@@ -78,10 +83,7 @@ def _explanation(segment: LocalSegment, reason: WhyReason, text: str) -> Explana
     )
 
 
-def _not_tiered(
-    evidence: Evidence, log: LogDescription, segment: LocalSegment
-) -> Explanation | None:
-    del log
+def _not_tiered(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     config = evidence.config
     if config is None or config.remote_storage_enable:
         return None
@@ -168,8 +170,7 @@ def _when_it_rolls(active: ActiveSegment, now_ms: int) -> str:
     return f"It rolls {', or '.join(ways)}"
 
 
-def _fenced(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
-    del log
+def _fenced(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     work = evidence.work
     if work is not None and work.fenced:
         text = "metadata has a newer leader; waiting for that leader to register"
@@ -177,17 +178,13 @@ def _fenced(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> E
     return None
 
 
-def _paused(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
-    del log
+def _paused(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     if evidence.pauses:
         return _explanation(segment, WhyReason.PAUSED, paused_text(evidence.pauses))
     return None
 
 
-def _on_its_way(
-    evidence: Evidence, log: LogDescription, segment: LocalSegment
-) -> Explanation | None:
-    del log
+def _on_its_way(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     work = evidence.work
     if work is None:
         return None
@@ -205,8 +202,7 @@ def _on_its_way(
     return None
 
 
-def _failing(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation | None:
-    del log
+def _failing(evidence: Evidence, segment: LocalSegment) -> Explanation | None:
     task = evidence.tasks.get(TaskType.COPY)
     if task is None or not task.last_error_reason:
         return None
@@ -220,18 +216,6 @@ def _failing(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> 
         last_error_reason=task.last_error_reason,
         last_error=task.last_error,
     )
-
-
-_Answer = Callable[[Evidence, LogDescription, LocalSegment], Explanation | None]
-_ANSWERS: Final[tuple[_Answer, ...]] = (
-    _not_tiered,
-    _remote,
-    _not_to_be_copied,
-    _fenced,
-    _on_its_way,
-    _paused,
-    _failing,
-)
 
 
 def _waiting(evidence: Evidence, segment: LocalSegment) -> Explanation:

@@ -13,7 +13,7 @@ from aquifer_manager.domain.explain.evidence import (
     paused_text,
     reason_of_error,
 )
-from aquifer_manager.domain.explain.listing import age_mark_ms, is_in_lineage
+from aquifer_manager.domain.explain.listing import is_in_lineage
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 
@@ -182,13 +182,13 @@ def _stays_first(
     listing = evidence.listing
     if isinstance(evidence.log, Unknown) or isinstance(listing, Unknown) or retention_ms < 0:
         return None
-    if age_mark_ms(segment) > evidence.now_ms - retention_ms or listing.staying is None:
+    if segment.age_mark_ms > evidence.now_ms - retention_ms or listing.staying is None:
         return None
     return listing.staying if listing.staying.start_offset < segment.start_offset else None
 
 
 def _age(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> str:
-    age_ms = evidence.now_ms - age_mark_ms(segment)
+    age_ms = evidence.now_ms - segment.age_mark_ms
     if segment.max_timestamp_ms < 0:
         return f"its newest timestamp is unknown; it was copied {age_ms} ms ago"
     if age_ms < 0:

@@ -129,15 +129,15 @@ class FetchService:
             raise InvalidRequestError(
                 f"cannot fetch {request.max_bytes} bytes from offset {request.fetch_offset}"
             )
-        if not request.of_replica:
-            self._indexes.is_read(
+        if not request.of_read_replica:
+            self._indexes.note_read(
                 request.topic_id_partition, request.lineage, request.local_log_start_offset
             )
         return self._clock.monotonic_s() + timeout_s
 
     def _quota_of(self, request: FetchRequest) -> ByteQuota:
         """The server limits read replicas by itself."""
-        return self._unlimited if request.of_replica else self._quota
+        return self._unlimited if request.of_read_replica else self._quota
 
     @asynccontextmanager
     async def _counted(self, request: FetchRequest) -> AsyncIterator[None]:

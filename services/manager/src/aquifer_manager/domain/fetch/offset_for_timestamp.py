@@ -175,7 +175,8 @@ class OffsetForTimestamp:
             if found := await asyncio.to_thread(
                 first_record_since, batch, query.timestamp_ms, query.log_start_offset
             ):
-                return FoundOffset(offset=found[1], timestamp_ms=found[0], leader_epoch=epoch)
+                timestamp_ms, offset = found
+                return FoundOffset(offset=offset, timestamp_ms=timestamp_ms, leader_epoch=epoch)
         except CorruptRecordError as error:
             # As for local batches: a consumer that starts at this batch misses no matching record.
             logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)

@@ -18,7 +18,7 @@ class FetchRequest:
         reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
         fresh: bypass caches, because an earlier plan named a missing segment.
         local_log_start_offset: the broker looks up offsets from here on itself; None if not provided.
-        of_replica: the broker is a read replica, whose reads must not steer the remote index or use the cluster's quota.
+        of_read_replica: the broker is a read replica, whose reads must not steer the remote index or use the cluster's quota.
     """
 
     topic_id_partition: TopicIdPartition
@@ -31,7 +31,7 @@ class FetchRequest:
     reach_bytes: int = 0
     fresh: bool = False
     local_log_start_offset: int | None = None
-    of_replica: bool = False
+    of_read_replica: bool = False
 
     def epochs(self) -> LeaderEpochCache:
         """The lineage, or just the request's epoch if none was given."""

@@ -18,7 +18,6 @@ class ReaderPool:
         self._max_pending = max_pending
         self.active = 0
         self.pending = 0
-        self.refused = 0
 
     @asynccontextmanager
     async def slot(self) -> AsyncIterator[None]:
@@ -28,7 +27,6 @@ class ReaderPool:
             QuotaExceededError: too many are waiting (READER_QUEUE_FULL).
         """
         if self._slots.locked() and self.pending >= self._max_pending:
-            self.refused += 1
             raise QuotaExceededError(
                 f"{self.active} remote reads are in flight and {self.pending} are queued",
                 reason=ErrorReason.READER_QUEUE_FULL,

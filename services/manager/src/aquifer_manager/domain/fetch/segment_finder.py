@@ -31,7 +31,7 @@ _ASK_AGAIN_S: Final = 1.0
 T = TypeVar("T")
 
 
-class _UnknownHereError(Exception):
+class _NotIndexedError(Exception):
     """The local index does not cover the lookup."""
 
 
@@ -89,11 +89,11 @@ class SegmentFinder:
                 return None
             lineage = (LeaderEpochEntry(leader_epoch, offset),)
             if found is None or valid_until(found.metadata, lineage, offset) is None:
-                raise _UnknownHereError
+                raise _NotIndexedError
             return found.metadata
 
         if only_metadata:
-            self._indexes.doubt(tip, offset)
+            self._indexes.mark_stale(tip, offset)
             return await ask()
         return await self._answer(tip, ask, look)
 
@@ -101,13 +101,13 @@ class SegmentFinder:
         """Find a run (see `SegmentRuns`) in the local index; None if metadata must be queried."""
         tip = request.topic_id_partition
         if request.fresh:
-            self._indexes.doubt(tip, request.fetch_offset)
+            self._indexes.mark_stale(tip, request.fetch_offset)
             return None
-        if not self._indexes.is_at_hand(tip):
+        if not self._indexes.is_ready(tip):
             return None
         try:
             return await self._indexes.read(tip, partial(_run, request))
-        except _UnknownHereError:
+        except _NotIndexedError:
             return None
 
     async def for_timestamp(
@@ -155,7 +155,7 @@ class SegmentFinder:
 
         def look(index: RemoteIndex) -> None:
             if index.start_offset is None:
-                raise _UnknownHereError
+                raise _NotIndexedError
 
         return await self._answer(tip, ask, look)
 
@@ -191,7 +191,7 @@ class SegmentFinder:
         if self._clock.monotonic_s() < self._down_until_s:
             try:
                 return await self._look(tip, look)
-            except _UnknownHereError:
+            except _NotIndexedError:
                 return await ask()
         try:
             async with asyncio.timeout(self._metadata_wait_s):
@@ -200,7 +200,7 @@ class SegmentFinder:
             self._down_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S
             try:
                 return await self._look(tip, look)
-            except _UnknownHereError:
+            except _NotIndexedError:
                 if isinstance(error, RETRIABLE):
                     raise error from None
         # Metadata was only slow, and there is no other source.
@@ -209,7 +209,7 @@ class SegmentFinder:
     async def _look(self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
         answers = await self._indexes.read(tip, lambda index: [look(index)])
         if not answers:
-            raise _UnknownHereError
+            raise _NotIndexedError
         self._telemetry.count("index.answers", 1, tip.topic)
         return answers[0]
 
@@ -219,18 +219,21 @@ def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
     offset, local_start = request.fetch_offset, request.local_log_start_offset
     _check(index, request.lineage, offset)
     if local_start is None or index.end_offset + 1 < local_start:
-        raise _UnknownHereError
+        raise _NotIndexedError
     chain: list[tuple[int, int, RemoteLogSegmentMetadata]] = []
     for covered in islice(index.segments_from(offset), MAX_RUN_SEGMENTS):
         bounds = covered.metadata.epoch_ranges().get(request.leader_epoch)
         if bounds is None or not covered.is_whole:
             break
         chain.append((*bounds, covered.metadata))
-    if not chain or not chain[0][0] <= offset <= chain[0][1]:
-        raise _UnknownHereError
+    if not chain:
+        raise _NotIndexedError
+    first_offset, last_offset, segment = chain[0]
+    if not first_offset <= offset <= last_offset:
+        raise _NotIndexedError
     return SegmentRun(
         segments=tuple(trimmed_run(chain, offset, request.reach_bytes)),
-        may_have_transactions=index.last_transactional_offset >= chain[0][2].start_offset,
+        may_have_transactions=index.last_transactional_offset >= segment.start_offset,
     )
 
 
@@ -238,9 +241,9 @@ def _check(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offset: int)
     """Rejects an index that has another lineage or starts after the offset."""
     start = index.start_offset
     if start is None or start > offset:
-        raise _UnknownHereError
+        raise _NotIndexedError
     if first_difference(index.lineage, lineage, offset, index.end_offset) is not None:
-        raise _UnknownHereError
+        raise _NotIndexedError
 
 
 def _known(
@@ -254,4 +257,4 @@ def _known(
         and index.end_offset + 1 >= local_log_start_offset
     ):
         return None
-    raise _UnknownHereError
+    raise _NotIndexedError

@@ -112,12 +112,12 @@ class SegmentLookup:
         bounds = segment.epoch_ranges().get(leader_epoch)
         if bounds is None:
             return
-        until_s = self._clock.monotonic_s() + self._ttl_s
+        new = _Found(segment, *bounds, until_s=self._clock.monotonic_s() + self._ttl_s)
         key = (tip, leader_epoch)
         # Keep an entry per reader position; drop older overlapping ones.
         others = [
             found
             for found in self._found.get(key, ())
-            if found.last_offset < bounds[0] or found.first_offset > bounds[1]
+            if found.last_offset < new.first_offset or found.first_offset > new.last_offset
         ]
-        self._found[key] = [_Found(segment, *bounds, until_s), *others][:_KEPT_PER_EPOCH]
+        self._found[key] = [new, *others][:_KEPT_PER_EPOCH]

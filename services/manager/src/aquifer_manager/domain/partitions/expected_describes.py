@@ -13,7 +13,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 _REFRESH_SHARE: Final = 0.5
 _USED_UP_SHARE: Final = 0.1
 """Applies when the last scan was truncated and its results are used up."""
-_MOST_TASKS: Final = 1000
+_MAX_TASKS: Final = 1000
 
 
 class ExpectedDescribes:
@@ -55,8 +55,8 @@ class ExpectedDescribes:
             yield questions.popleft()
 
     def _scan(self) -> None:
-        due = self._due_within(self._horizon_s, _MOST_TASKS)
-        self._truncated = len(due) >= _MOST_TASKS
+        due = self._due_within(self._horizon_s, _MAX_TASKS)
+        self._truncated = len(due) >= _MAX_TASKS
         self._looked_s = self._clock.monotonic_s()
         self._by_address = defaultdict(deque)
         for key in due:

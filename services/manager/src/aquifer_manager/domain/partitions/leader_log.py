@@ -17,7 +17,7 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
+from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, segment_log_fields
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 
 logger = structlog.get_logger(__name__)
@@ -110,7 +110,7 @@ class LeaderLogs:
         copied = assignment.work.copied_offset
         if copied is not None:
             tip = assignment.topic_id_partition
-            self._indexes.should_reach(tip, log.leader_epochs, log.log_start_offset, copied)
+            self._indexes.set_target(tip, log.leader_epochs, log.log_start_offset, copied)
 
     async def _catch_up(
         self, assignment: Assignment, log: LogDescription, max_segments: int
@@ -204,9 +204,7 @@ class LeaderLogs:
         for segment in abandoned:
             logger.info(
                 "abandoned_copy_found",
-                topic=segment.topic_id_partition.topic,
-                partition=segment.topic_id_partition.partition,
-                segment_id=str(segment.segment_id.id),
+                **segment_log_fields(segment),
                 start_offset=segment.start_offset,
             )
             work.in_progress.add(segment.segment_id.id)

@@ -46,8 +46,8 @@ class LogObserver:
 
     async def _observe_all(self, address: str, assignments: list[Assignment]) -> None:
         try:
-            for some in _batches(assignments):
-                await self._observe_some(address, some)
+            for start in range(0, len(assignments), _LOGS_PER_CALL):
+                await self._observe_some(address, assignments[start : start + _LOGS_PER_CALL])
         except AquiferError as error:
             logger.warning("broker_not_observed", address=address, error=str(error))
             raise
@@ -91,13 +91,6 @@ class LogObserver:
             seen = found.get(assignment.topic_id_partition)
             if seen is not None and seen.leader_epoch == assignment.leader_epoch:
                 assignment.work.note_observed(seen, self._clock.now_ms())
-
-
-def _batches(assignments: list[Assignment]) -> list[list[Assignment]]:
-    return [
-        assignments[start : start + _LOGS_PER_CALL]
-        for start in range(0, len(assignments), _LOGS_PER_CALL)
-    ]
 
 
 def _page(tip: TopicIdPartition, from_offset: int) -> LogQuery:

@@ -1,6 +1,6 @@
 """Ordering invariants of a tiered partition's offsets (KIP-405)."""
 
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Self
 
 import structlog
@@ -84,23 +84,17 @@ def check_offsets(offsets: TierOffsets, work: PartitionWork, moment: str) -> Non
     if not broken:
         return
     work.constraint_violations += 1
-    five = {
-        "log_start": offsets.log_start,
-        "local_log_start": offsets.local_log_start,
-        "highest_remote": offsets.highest_remote,
-        "last_stable": offsets.last_stable,
-        "log_end": offsets.log_end,
-    }
+    values = asdict(offsets)
     logger.warning(
         "offset_constraint_violated",
         topic=work.topic_id_partition.topic,
         partition=work.topic_id_partition.partition,
         moment=moment,
         broken=broken,
-        **five,
+        **values,
     )
     raise PreconditionError(
-        f"{moment} of {work.topic_id_partition}: {'; '.join(broken)} does not hold for {five}",
+        f"{moment} of {work.topic_id_partition}: {'; '.join(broken)} does not hold for {values}",
         reason=ErrorReason.OFFSET_CONSTRAINT,
-        metadata={key: str(value) for key, value in five.items()},
+        metadata={key: str(value) for key, value in values.items()},
     )

@@ -1,6 +1,7 @@
 """Looks up partition summaries, batched where the metadata plugin supports it."""
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from aquifer_core.capabilities.partition_summary import PartitionSummaries, PartitionSummary
@@ -46,7 +47,8 @@ class SummaryLookup:
         found: set[TopicIdPartition] = set()
         if self._summaries is None:
             return set(known)
-        for some in _parts(list(known.items())):
+        versions = iter(known.items())
+        while some := list(islice(versions, _PER_CALL)):
             summaries = await self._summaries.partition_summaries(some)
             found.update(
                 tip
@@ -72,9 +74,3 @@ class SummaryLookup:
 def _is_of_one(error: Exception) -> bool:
     """Whether the error may concern a single partition, as opposed to an outage."""
     return isinstance(error, AquiferError) and not isinstance(error, RETRIABLE)
-
-
-def _parts(
-    known: list[tuple[TopicIdPartition, int]],
-) -> list[list[tuple[TopicIdPartition, int | None]]]:
-    return [[*known[start : start + _PER_CALL]] for start in range(0, len(known), _PER_CALL)]

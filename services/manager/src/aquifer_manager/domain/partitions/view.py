@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
+from aquifer_core.remote_log.local_log import RolledSegment
 from aquifer_core.remote_log.partition_role import TopicConfig
 
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
@@ -123,19 +123,14 @@ def view_of(
         leader=partition.leader_broker_id is not None,
         tasks=tuple(tasks),
         pauses=pauses,
-        log_start_offset=_or_unknown(log, "log_start_offset"),
-        local_log_start_offset=_or_unknown(log, "local_log_start_offset"),
+        log_start_offset=log.log_start_offset if log else -1,
+        local_log_start_offset=log.local_log_start_offset if log else -1,
         highest_remote_offset=work.highest_remote_offset,
-        last_stable_offset=_or_unknown(log, "last_stable_offset"),
-        log_end_offset=_or_unknown(log, "log_end_offset"),
+        last_stable_offset=log.last_stable_offset if log else -1,
+        log_end_offset=log.log_end_offset if log else -1,
         lag=lag_of(partition, now_ms),
         copied_segments=work.copied_segments,
         copied_bytes=work.copied_bytes,
         deleted_segments=work.deleted_segments,
         config=partition.config,
     )
-
-
-def _or_unknown(log: LogDescription | None, name: str) -> int:
-    value: int = -1 if log is None else getattr(log, name)
-    return value

@@ -57,7 +57,7 @@ class FollowerTask:
         highest = await find_highest_remote_offset(self._metadata, log, summary)
         recorded = await find_recorded_log_start(self._metadata, log, summary)
         start = log.log_start_offset if recorded is None else recorded
-        self._indexes.should_reach(tip, log.leader_epochs, start, highest)
+        self._indexes.set_target(tip, log.leader_epochs, start, highest)
         raises_start = start > log.log_start_offset
         if highest > log.highest_remote_offset or raises_start:
             await broker.update_remote_log_offsets(

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.ids import TopicIdPartition
@@ -31,6 +31,13 @@ class Coverage:
         return next((entry.epoch for entry in entries if entry.start_offset <= offset), None)
 
 
+class CopiedSegment(NamedTuple):
+    """A segment that this manager has copied, with the remote log index that the copy returned."""
+
+    metadata: RemoteLogSegmentMetadata
+    remote_log_index: bytes
+
+
 @dataclass(slots=True, kw_only=True)
 class IndexedPartition:
     """A partition's index and its update state.
@@ -40,7 +47,7 @@ class IndexedPartition:
         reached: the coverage that the index has.
         copied: by start offset, segments copied here with their remote log indexes, not appended yet.
         nothing_until: no segment exists between the covered range and this offset.
-        doubted: an offset whose segment a reader could not find; the entry may be stale.
+        stale_offset: an offset whose segment a reader could not find; the entry may be stale.
         version, generation: of the partition in metadata when the index was last compared with it, at `compared_s`.
         is_maintained: tasks set the target coverage, so readers need not.
         used_s: monotonic time of the last update or lookup.
@@ -50,9 +57,9 @@ class IndexedPartition:
     store: RemoteIndexStore
     wanted: Coverage | None = None
     reached: Coverage | None = None
-    copied: dict[int, tuple[RemoteLogSegmentMetadata, bytes]] = field(default_factory=dict)
+    copied: dict[int, CopiedSegment] = field(default_factory=dict)
     nothing_until: int = 0
-    doubted: int | None = None
+    stale_offset: int | None = None
     version: int | None = None
     generation: int = 0
     compared_s: float = -inf
@@ -64,7 +71,7 @@ class IndexedPartition:
     _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property
-    def is_at_hand(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the index is open and idle."""
         return self._index is not None and not self._lock.locked()
 

@@ -26,14 +26,18 @@ from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.remote_index.indexed_partition import Coverage, IndexedPartition
+from aquifer_manager.domain.remote_index.indexed_partition import (
+    CopiedSegment,
+    Coverage,
+    IndexedPartition,
+)
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
 from aquifer_manager.domain.remote_index.replacements import changed_generations, cut_replaced
 
 logger = structlog.get_logger(__name__)
 
 _BACKOFF: Final = Backoff(initial_ms=1000, max_ms=60_000)
-_SEGMENTS_A_TURN: Final = 32
+_SEGMENTS_PER_TURN: Final = 32
 _AT_ONCE: Final = 4
 _KEPT_COPIES: Final = 16
 _KEPT_BYTES: Final = 1 << 16
@@ -84,7 +88,7 @@ class RemoteIndexes:
         """Partitions whose index lags."""
         return len(self._behind)
 
-    def should_reach(
+    def set_target(
         self,
         tip: TopicIdPartition,
         lineage: Sequence[LeaderEpochEntry],
@@ -104,7 +108,7 @@ class RemoteIndexes:
         partition.is_maintained = True
         self._want(partition, lineage, log_start_offset, highest_offset)
 
-    def is_read(
+    def note_read(
         self,
         tip: TopicIdPartition,
         lineage: Sequence[LeaderEpochEntry],
@@ -124,7 +128,7 @@ class RemoteIndexes:
         partition = self._partition(tip)
         if index is not None and self._has_room(partition, len(index)):
             self._take(partition, metadata.start_offset)
-            partition.copied[metadata.start_offset] = (metadata, index)
+            partition.copied[metadata.start_offset] = CopiedSegment(metadata, index)
             self._kept_bytes += len(index)
         if partition.wanted is not None:
             highest = max(partition.wanted.highest_offset, metadata.end_offset)
@@ -156,17 +160,17 @@ class RemoteIndexes:
                 if self._partitions[tip].not_before_s <= now_s:
                     group.create_task(turn(tip), name=f"remote index {tip}")
 
-    def doubt(self, tip: TopicIdPartition, offset: int) -> None:
+    def mark_stale(self, tip: TopicIdPartition, offset: int) -> None:
         """Recheck the index against metadata after the segment it returned for an offset was missing."""
         partition = self._partitions.get(tip)
         if partition is not None and partition.wanted is not None:
-            partition.doubted = min(offset, partition.doubted or offset)
+            partition.stale_offset = min(offset, partition.stale_offset or offset)
             self._behind[tip] = None
 
-    def is_at_hand(self, tip: TopicIdPartition) -> bool:
+    def is_ready(self, tip: TopicIdPartition) -> bool:
         """Whether `read` returns immediately: the index is open and idle, and was recently found free of replaced segments."""
         partition = self._partitions.get(tip)
-        if partition is None or not partition.is_at_hand:
+        if partition is None or not partition.is_ready:
             return False
         return (
             self._summaries is None
@@ -244,7 +248,7 @@ class RemoteIndexes:
         wanted = partition.wanted
         try:
             async with asyncio.timeout(_TURN_S):
-                is_reached = wanted is None or await self._bring_on(partition, wanted)
+                is_reached = wanted is None or await self._extend(partition, wanted)
         except Exception as error:
             partition.failures += 1
             pause_s = _BACKOFF.delay_s(partition.failures)
@@ -262,11 +266,11 @@ class RemoteIndexes:
             partition.reached = wanted
             self._behind.pop(tip, None)
 
-    async def _bring_on(self, partition: IndexedPartition, wanted: Coverage) -> bool:
+    async def _extend(self, partition: IndexedPartition, wanted: Coverage) -> bool:
         """A few segments more; returns whether that is all."""
         await self._revalidate(partition, wanted)
         end = await partition.begin(wanted)
-        for _ in range(_SEGMENTS_A_TURN):
+        for _ in range(_SEGMENTS_PER_TURN):
             offset = max(end + 1, wanted.log_start_offset, partition.nothing_until)
             if offset > wanted.highest_offset:
                 for start_offset in list(partition.copied):
@@ -283,7 +287,7 @@ class RemoteIndexes:
 
     async def _revalidate(self, partition: IndexedPartition, wanted: Coverage) -> None:
         """Truncates at an entry that no longer matches metadata; the rest is rebuilt."""
-        offset = partition.doubted
+        offset = partition.stale_offset
         epoch = None if offset is None else wanted.epoch_at(offset)
         if offset is None or epoch is None:
             return
@@ -295,15 +299,15 @@ class RemoteIndexes:
         ):
             await partition.use(lambda index: index.cut(offset))
             partition.nothing_until = 0
-        if partition.doubted == offset:
-            partition.doubted = None
+        if partition.stale_offset == offset:
+            partition.stale_offset = None
 
     async def _segment_at(
         self, partition: IndexedPartition, wanted: Coverage, offset: int
     ) -> RemoteLogSegmentMetadata | None:
         copied = partition.copied.get(offset)
-        if copied is not None and valid_until(copied[0], wanted.lineage, offset) is not None:
-            return copied[0]
+        if copied is not None and valid_until(copied.metadata, wanted.lineage, offset) is not None:
+            return copied.metadata
         epoch = wanted.epoch_at(offset)
         if epoch is None:
             return None
@@ -323,8 +327,8 @@ class RemoteIndexes:
     ) -> int:
         """Appends a segment from an offset; returns the new end of the covered range."""
         copied = self._take(partition, segment.start_offset)
-        if copied is not None and copied[0].segment_id == segment.segment_id:
-            data = copied[1]
+        if copied is not None and copied.metadata.segment_id == segment.segment_id:
+            data = copied.remote_log_index
         else:
             data = await self._storage.fetch_index(segment, IndexType.REMOTE_LOG_INDEX)
         last_offset = valid_until(segment, wanted.lineage, offset)
@@ -351,13 +355,11 @@ class RemoteIndexes:
             and self._kept_bytes + size_bytes <= _ALL_KEPT_BYTES
         )
 
-    def _take(
-        self, partition: IndexedPartition, start_offset: int
-    ) -> tuple[RemoteLogSegmentMetadata, bytes] | None:
+    def _take(self, partition: IndexedPartition, start_offset: int) -> CopiedSegment | None:
         """Remove and return the data kept for a copy."""
         copied = partition.copied.pop(start_offset, None)
         if copied is not None:
-            self._kept_bytes -= len(copied[1])
+            self._kept_bytes -= len(copied.remote_log_index)
         return copied
 
     async def _evict_unused(self) -> None:

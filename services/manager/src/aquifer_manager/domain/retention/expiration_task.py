@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-import structlog
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ports import (
     Clock,
@@ -28,11 +27,9 @@ from aquifer_manager.domain.partitions.topic_config import (
 )
 from aquifer_manager.domain.ports import Telemetry, segment_attributes
 from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
-from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion, log_failed_deletion
 from aquifer_manager.domain.rewrite.successors import Successors
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
-
-logger = structlog.get_logger(__name__)
 
 _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
 
@@ -163,7 +160,7 @@ class ExpirationTask:
     async def _due_plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan | None:
         """The plan of a run; None when it is certain that there is nothing to delete."""
         work, policy = assignment.work, self._policy(assignment, log)
-        if self._idle_partitions.holds(work, log, policy):
+        if self._idle_partitions.is_idle(work, log, policy):
             return None
         summary = await self._idle_partitions.summary(work, policy)
         if summary is None:
@@ -227,7 +224,7 @@ class ExpirationTask:
                 raise
             except AquiferError as error:
                 failures.append(error)
-                self._log_failure(candidate, error)
+                log_failed_deletion(candidate.metadata, candidate.reason.value, error)
             else:
                 assignment.work.deleted_segments += 1
                 actions.append(_action(candidate))
@@ -242,18 +239,6 @@ class ExpirationTask:
                 broker_id=assignment.broker_id,
                 leader_epoch=assignment.leader_epoch,
             )
-
-    def _log_failure(self, candidate: RetentionCandidate, error: AquiferError) -> None:
-        segment = candidate.metadata
-        logger.warning(
-            "segment_deletion_failed",
-            topic=segment.topic_id_partition.topic,
-            partition=segment.topic_id_partition.partition,
-            segment_id=str(segment.segment_id.id),
-            why=candidate.reason.value,
-            reason=error.reason.value,
-            error=str(error),
-        )
 
 
 def _goes_by_size(plan: RetentionPlan) -> bool:

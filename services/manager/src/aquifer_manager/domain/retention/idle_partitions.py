@@ -29,7 +29,7 @@ class IdlePartitions:
         self._clock = clock
         self._confirmed_for_s = confirmed_for_s
 
-    def holds(self, work: PartitionWork, log: LogDescription, policy: RetentionPolicy) -> bool:
+    def is_idle(self, work: PartitionWork, log: LogDescription, policy: RetentionPolicy) -> bool:
         """Whether there is certainly nothing to delete now."""
         idle_plan = work.idle_plan
         if idle_plan is None or policy.in_progress:

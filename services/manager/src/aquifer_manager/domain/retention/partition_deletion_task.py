@@ -21,13 +21,13 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDelete
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
 from aquifer_manager.domain.ports import Telemetry
-from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion, log_failed_deletion
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 
 logger = structlog.get_logger(__name__)
 
 _REASON: Final = "PARTITION_DELETED"
-_NOBODY: Final = -1
+_NO_BROKER_ID: Final = -1
 _State = RemotePartitionDeleteState
 _SegmentState = RemoteLogSegmentState
 
@@ -95,7 +95,7 @@ class PartitionDeletionTask:
                 topic_id_partition=tip,
                 state=state,
                 event_timestamp_ms=self._clock.now_ms(),
-                broker_id=_NOBODY,
+                broker_id=_NO_BROKER_ID,
             )
         )
 
@@ -103,13 +103,13 @@ class PartitionDeletionTask:
         """Segments to delete, recent failures last, and whether the list is complete."""
         segments: list[RemoteLogSegmentMetadata] = []
         failed: list[RemoteLogSegmentMetadata] = []
-        most = self._segments_per_run
+        limit = self._segments_per_run
         try:
             async with closing(self._metadata.list_remote_log_segments(tip)) as listing:
                 async for segment in listing:
                     if self._deletion.last_failure_ms(segment):
                         failed.append(segment)
-                    elif len(segments) == most:
+                    elif len(segments) == limit:
                         return segments, False
                     else:
                         segments.append(segment)
@@ -117,7 +117,7 @@ class PartitionDeletionTask:
             if error.reason is not ErrorReason.PARTITION_NOT_FOUND:
                 raise
         segments += sorted(failed, key=self._deletion.last_failure_ms)
-        return segments[:most], len(segments) <= most
+        return segments[:limit], len(segments) <= limit
 
     async def _delete_all(
         self, segments: list[RemoteLogSegmentMetadata], *, complete: bool
@@ -131,7 +131,7 @@ class PartitionDeletionTask:
                 gone = await self._delete(segment)
             except AquiferError as error:
                 failures.append(error)
-                _log_failure(segment, error)
+                log_failed_deletion(segment, _REASON, error)
                 continue
             if gone:
                 action = ActionKind.DELETED
@@ -178,15 +178,3 @@ class PartitionDeletionTask:
         ]
         age_ms = expiry_time_ms(self._clock) - max(begun_ms, default=0)
         return age_ms < self._copy_abandoned_after_ms
-
-
-def _log_failure(segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
-    logger.warning(
-        "segment_deletion_failed",
-        topic=segment.topic_id_partition.topic,
-        partition=segment.topic_id_partition.partition,
-        segment_id=str(segment.segment_id.id),
-        why=_REASON,
-        reason=error.reason.value,
-        error=str(error),
-    )

@@ -59,9 +59,9 @@ class PartitionDeletions:
             for task in marks:
                 task.cancel()
             await asyncio.gather(*marks, return_exceptions=True)
-        await self.look()
+        await self.schedule_marked()
 
-    async def look(self) -> None:
+    async def schedule_marked(self) -> None:
         """Schedules a task for each unfinished deletion; called periodically.
 
         Raises:

@@ -8,7 +8,7 @@ from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageMan
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.ports import Telemetry, segment_log_fields
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 
 logger = structlog.get_logger(__name__)
@@ -101,9 +101,7 @@ class SegmentDeletion:
         self._telemetry.count("delete.bytes", segment.segment_size_bytes, topic)
         logger.info(
             "segment_deleted",
-            topic=topic,
-            partition=segment.topic_id_partition.partition,
-            segment_id=str(segment.segment_id.id),
+            **segment_log_fields(segment),
             start_offset=segment.start_offset,
             end_offset=segment.end_offset,
             reason=reason,
@@ -127,3 +125,11 @@ class SegmentDeletion:
             reason=reason,
         )
         await self._metadata.update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
+
+
+def log_failed_deletion(segment: RemoteLogSegmentMetadata, why: str, error: AquiferError) -> None:
+    """Logs a failed deletion. `why` is the reason for which the segment was to be deleted."""
+    fields = segment_log_fields(segment)
+    logger.warning(
+        "segment_deletion_failed", **fields, why=why, reason=error.reason.value, error=str(error)
+    )

@@ -76,7 +76,8 @@ class Inputs:
         aborted: list[AbortedTransaction] = []
         for offsets, segment in stretch.pieces():
             if not segment.txn_index_empty:
-                entries = decode_entries(await self._index(segment, IndexType.TRANSACTION) or b"")
+                data = await optional_index(self._storage, segment, IndexType.TRANSACTION)
+                entries = decode_entries(data or b"")
                 aborted += (entry for entry in entries if entry.last_offset in offsets)
         snapshot = await self.at_end(stretch, IndexType.PRODUCER_SNAPSHOT)
         return Transactions(
@@ -86,7 +87,8 @@ class Inputs:
 
     async def at_end(self, stretch: Stretch, index_type: IndexType) -> bytes | None:
         """The producer snapshot or the leader epochs as of its end; None if they were not stored."""
-        return await self._index(stretch.pieces()[-1][1], index_type)
+        _, last = stretch.pieces()[-1]
+        return await optional_index(self._storage, last, index_type)
 
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
         """The highest `SegmentRewrite.erased_after` in their manifests."""
@@ -98,15 +100,17 @@ class Inputs:
             (segment.rewrite.erased_after for segment in stored if segment.rewrite), default=0
         )
 
-    async def _index(
-        self, segment: RemoteLogSegmentMetadata, index_type: IndexType
-    ) -> bytes | None:
-        try:
-            return await self._storage.fetch_index(segment, index_type)
-        except RemoteResourceNotFoundError as error:
-            if error.reason is not ErrorReason.INDEX_NOT_FOUND:
-                raise
-            return None
+
+async def optional_index(
+    storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, index_type: IndexType
+) -> bytes | None:
+    """Fetches an index of a segment, or returns None if the segment was stored without it."""
+    try:
+        return await storage.fetch_index(segment, index_type)
+    except RemoteResourceNotFoundError as error:
+        if error.reason is not ErrorReason.INDEX_NOT_FOUND:
+            raise
+        return None
 
 
 def _split(data: bytes, wanted: range) -> tuple[list[RecordBatch], bytes]:

@@ -21,6 +21,7 @@ from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
+from aquifer_manager.domain.ports import segment_log_fields
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 
@@ -76,9 +77,7 @@ class Replacer:
         self._indexes.replaced(output, result.remote_log_index)
         logger.info(
             "segments_replaced",
-            topic=output.topic_id_partition.topic,
-            partition=output.topic_id_partition.partition,
-            segment_id=str(output.segment_id.id),
+            **segment_log_fields(output),
             start_offset=output.start_offset,
             end_offset=output.end_offset,
             inputs=len(replacement.input_ids),

@@ -74,7 +74,8 @@ class Successors:
     async def _held(
         self, replaced: Sequence[RemoteLogSegmentMetadata], log_start_offset: int
     ) -> list[range]:
-        if not (wanted := list(filter(None, (offsets_of(x, log_start_offset) for x in replaced)))):
+        ranges = (offsets_of(segment, log_start_offset) for segment in replaced)
+        if not (wanted := list(filter(None, ranges))):
             return []
         tip, stop = replaced[0].topic_id_partition, max(offsets.stop for offsets in wanted)
         successors = []

@@ -48,11 +48,11 @@ class LaneSettings:
 class TaskGate(Protocol):
     """Blocks the tasks of some partitions unless a run is explicitly requested."""
 
-    def holds(self, tip: TopicIdPartition) -> bool:
+    def is_paused(self, tip: TopicIdPartition) -> bool:
         """Whether a partition's tasks are blocked, according to cached state."""
         ...
 
-    async def settle(self) -> None:
+    async def refresh_if_stale(self) -> None:
         """Refreshes the cached state before a run; raises on failure."""
         ...
 
@@ -164,7 +164,7 @@ class TaskLane:
     def failing(self) -> list[TaskKey]:
         return [key for key, entry in self._entries.items() if entry.last_error_reason]
 
-    def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:
+    def due_within(self, horizon_s: float, max_tasks: int) -> list[TaskKey]:
         """A bounded list of the earliest tasks due within the given time."""
         until_s = self._clock.monotonic_s() + horizon_s
         due = (
@@ -172,7 +172,7 @@ class TaskLane:
             for due_s, ticket, entry in self._heap
             if due_s <= until_s and entry.ticket == ticket
         )
-        return [entry.key for _, _, entry in heapq.nsmallest(most, due)]
+        return [entry.key for _, _, entry in heapq.nsmallest(max_tasks, due)]
 
     def has_room(self) -> bool:
         """Whether a slot is free and no task is waiting."""
@@ -221,13 +221,13 @@ class TaskLane:
                 if entry.ticket != ticket:
                     continue
                 entry.ticket = -1
-                if entry.is_asked_for or not self._is_kept(entry):
+                if entry.is_asked_for or not self._is_paused(entry):
                     return entry
             await self._sleep(self._heap[0][0] - now_s if self._heap else None)
         return None
 
-    def _is_kept(self, entry: TaskEntry) -> bool:
-        return self._gate is not None and self._gate.holds(entry.key.topic_id_partition)
+    def _is_paused(self, entry: TaskEntry) -> bool:
+        return self._gate is not None and self._gate.is_paused(entry.key.topic_id_partition)
 
     def _is_slot_free(self) -> bool:
         return self._running - self._lent() < self._settings.size
@@ -240,7 +240,7 @@ class TaskLane:
         async with asyncio.TaskGroup() as group:
             waits = [
                 group.create_task(self._clock.sleep(delay_s)),
-                group.create_task(_wait_for(self._wake)),
+                group.create_task(self._wake.wait()),
             ]
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
             for wait in waits:
@@ -261,8 +261,8 @@ class TaskLane:
         try:
             async with asyncio.timeout(self._settings.run_timeout_s) as deadline:
                 if self._gate is not None and not waiters:
-                    await self._gate.settle()
-                    if self._is_kept(entry):
+                    await self._gate.refresh_if_stale()
+                    if self._is_paused(entry):
                         entry.runs -= 1
                         self._ended(entry, 0.0)
                         return
@@ -344,7 +344,3 @@ class TaskLane:
         for waiter in entry.waiting_for_turn + entry.waiters:
             if not waiter.done():
                 waiter.set_exception(no_such_task(entry.key))
-
-
-async def _wait_for(event: asyncio.Event) -> None:
-    await event.wait()

@@ -22,8 +22,8 @@ from aquifer_manager.domain.backoff import RETRIABLE
 
 logger = structlog.get_logger(__name__)
 
-_MOST_TOGETHER: Final = 1000
-_MOST_NAMES: Final = 20
+_MAX_CALLERS: Final = 1000
+_MAX_LOGGED_NAMES: Final = 20
 
 
 class PausedTasks:
@@ -52,7 +52,7 @@ class PausedTasks:
         # A listing started before a change would overwrite it in the cache.
         self._lock = asyncio.Lock()
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
-            self._refresh, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=lambda _: False
+            self._refresh, most_at_once=1, most_together=_MAX_CALLERS, is_of_one=lambda _: False
         )
 
     def watch(self, on_resumed: Callable[[Collection[PauseTarget]], None]) -> None:
@@ -64,11 +64,11 @@ class PausedTasks:
         found = (self._durable.get(target) or self._held.get(target) for target in (tip, tip.topic))
         return tuple(pause for pause in found if pause is not None)
 
-    def holds(self, tip: TopicIdPartition) -> bool:
+    def is_paused(self, tip: TopicIdPartition) -> bool:
         """Whether a partition is paused, according to the cache."""
         return bool(self.of(tip))
 
-    async def settle(self) -> None:
+    async def refresh_if_stale(self) -> None:
         """Refreshes the cache if it is too stale for a run.
 
         Raises:
@@ -78,7 +78,7 @@ class PausedTasks:
         if self._metadata is not None and age_s >= self._fresh_for_s:
             await self._refreshes.answer(None)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Refresh from metadata; called periodically.
 
         Raises:
@@ -123,7 +123,7 @@ class PausedTasks:
         self._release(targets)
         _log("tasks_paused", targets, paused_by=paused_by, reason=reason)
         with suppress(AquiferError):  # the loop also loads the author and time of an earlier pause
-            await self.look()
+            await self.refresh()
         return True
 
     async def resume(self, targets: Collection[PauseTarget]) -> bool:
@@ -179,7 +179,7 @@ def _without(
 
 
 def _log(event: str, targets: Collection[PauseTarget], **fields: str) -> None:
-    names = sorted(map(str, targets))[:_MOST_NAMES]
+    names = sorted(map(str, targets))[:_MAX_LOGGED_NAMES]
     logger.info(event, pauses=len(targets), some=names, **fields)
 
 

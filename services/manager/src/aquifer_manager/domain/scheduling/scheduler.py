@@ -110,9 +110,11 @@ class Scheduler:
         self._on_asked(key.topic_id_partition)
         return await lane.run_now(key)
 
-    def due_within(self, horizon_s: float, most: int) -> list[TaskKey]:
+    def due_within(self, horizon_s: float, max_tasks: int) -> list[TaskKey]:
         """For each task type, a bounded list of the earliest tasks due within the given time."""
-        return [key for lane in self._lanes.values() for key in lane.due_within(horizon_s, most)]
+        return [
+            key for lane in self._lanes.values() for key in lane.due_within(horizon_s, max_tasks)
+        ]
 
     def has_room(self, kind: TaskType) -> bool:
         """Whether a task type has a free slot and no waiting task."""

@@ -42,7 +42,7 @@ class Coverage:
             open_ranges = [(max(first, log_start_offset), last) for first, last in ranges]
             if epoch in local:
                 open_ranges = _without(open_ranges, local[epoch])
-            left += [offsets for offsets in open_ranges if offsets[0] <= offsets[1]]
+            left += [(first, last) for first, last in open_ranges if first <= last]
         return left
 
 
@@ -92,9 +92,6 @@ def _without(ranges: list[tuple[int, int]], taken: tuple[int, int]) -> list[tupl
     left = []
     for start, end in ranges:
         if start <= end:
-            left += [
-                part
-                for part in ((start, min(end, first - 1)), (max(start, last + 1), end))
-                if part[0] <= part[1]
-            ]
+            parts = (start, min(end, first - 1)), (max(start, last + 1), end)
+            left += [(low, high) for low, high in parts if low <= high]
     return left

@@ -24,6 +24,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.ports import segment_log_fields
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.rewrite.successors import offsets_of
 from aquifer_manager.domain.scheduling.tasks import (
@@ -232,7 +233,8 @@ class ScrubRepair:
         if replaces(local, segment, log.log_start_offset):
             return _Sources(log=log, local=local, replaced=[], is_whole=True)
         rest = without(rest, (range(rolled.base_offset, rolled.end_offset + 1) for rolled in local))
-        unrolled = max([log.local_log_start_offset, *(x.end_offset + 1 for x in log.segments)])
+        ends = (rolled.end_offset + 1 for rolled in log.segments)
+        unrolled = max([log.local_log_start_offset, *ends])
         return _Sources(
             log=log,
             local=local,
@@ -282,9 +284,7 @@ class ScrubRepair:
     def _log(self, event: str, segment: RemoteLogSegmentMetadata, why: str) -> None:
         logger.warning(
             event,
-            topic=segment.topic_id_partition.topic,
-            partition=segment.topic_id_partition.partition,
-            segment_id=str(segment.segment_id.id),
+            **segment_log_fields(segment),
             start_offset=segment.start_offset,
             end_offset=segment.end_offset,
             why=why,

@@ -2,8 +2,8 @@
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.replacement import has_outlived, outdated_segments
@@ -18,6 +18,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
+from aquifer_manager.domain.rewrite.inputs import optional_index
 from aquifer_manager.domain.rewrite.successors import is_replaced, seen_in_store
 
 _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
@@ -52,7 +53,11 @@ class ReplacedCopies:
                 <= lost.end_offset
             ]
         )
-        newer = [x for x in listed if x.state is _FINISHED and x.generation > lost.generation]
+        newer = [
+            other
+            for other in listed
+            if other.state is _FINISHED and other.generation > lost.generation
+        ]
         later = await self._seen(newer) if inputs and lost.is_compacted else []
         outdated = outdated_segments(inputs)
         return [
@@ -72,13 +77,14 @@ class ReplacedCopies:
             event_timestamp_ms=self._clock.now_ms(),
             custom_metadata=None,
         )
+        index = partial(optional_index, self._storage, segment)
         data = LogSegmentData(
             log_segment=_StoredLog(self._storage, segment),
-            offset_index=await self._index(segment, IndexType.OFFSET) or b"",
-            time_index=await self._index(segment, IndexType.TIMESTAMP) or b"",
-            leader_epochs=await self._index(segment, IndexType.LEADER_EPOCH) or b"",
-            transaction_index=await self._index(segment, IndexType.TRANSACTION),
-            producer_snapshot=await self._index(segment, IndexType.PRODUCER_SNAPSHOT),
+            offset_index=await index(IndexType.OFFSET) or b"",
+            time_index=await index(IndexType.TIMESTAMP) or b"",
+            leader_epochs=await index(IndexType.LEADER_EPOCH) or b"",
+            transaction_index=await index(IndexType.TRANSACTION),
+            producer_snapshot=await index(IndexType.PRODUCER_SNAPSHOT),
         )
         epoch = assignment.leader_epoch
         await self._metadata.add_remote_log_segment_metadata(copy, leader_epoch=epoch)
@@ -99,14 +105,6 @@ class ReplacedCopies:
         return [
             found for segment in segments if (found := await seen_in_store(self._storage, segment))
         ]
-
-    async def _index(self, segment: RemoteLogSegmentMetadata, kind: IndexType) -> bytes | None:
-        try:
-            return await self._storage.fetch_index(segment, kind)
-        except RemoteResourceNotFoundError as error:
-            if error.reason is not ErrorReason.INDEX_NOT_FOUND:
-                raise
-            return None
 
 
 @dataclass(frozen=True, slots=True)

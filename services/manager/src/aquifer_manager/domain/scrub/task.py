@@ -32,7 +32,7 @@ logger = structlog.get_logger(__name__)
 
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
-_MOST_FINDINGS: Final = 2500
+_MAX_FINDINGS: Final = 2500
 """Limit per run and per listing, so that the findings fit in one response."""
 
 
@@ -123,7 +123,7 @@ class ScrubTask:
             async for segment in unlisted:
                 if segment.event_timestamp_ms > oldest_ms:
                     continue
-                if len(found) == _MOST_FINDINGS:
+                if len(found) == _MAX_FINDINGS:
                     return found, False
                 found.append(segment)
         return found, True
@@ -138,7 +138,7 @@ class ScrubTask:
                         return _Checked(findings=found)
                     if segment.state is not _FINISHED:
                         continue
-                    if len(found) == _MOST_FINDINGS:
+                    if len(found) == _MAX_FINDINGS:
                         return _Checked(findings=found, to_offset=segment.start_offset - 1)
                     finding = await self._check(segment, deep=deep)
                     if finding is not None:
