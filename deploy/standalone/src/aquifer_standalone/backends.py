@@ -76,7 +76,7 @@ def select_backends(data_dir: Path, store: str | None, database: str | None) -> 
 
 
 def _names_cloud(option: str) -> bool:
-    """Google's and Azure's stores need no address."""
+    """Whether the option is the store, and that is Google's or Azure's, which need no address."""
     return option == "store" and os.environ.get("AQUIFER_STORAGE_BACKEND") in ("gcs", "azure")
 
 
@@ -86,7 +86,7 @@ def _recorded(data_dir: Path) -> Backends | None:
         values = json.loads(file.read_bytes())
         return Backends(store=Store(values["store"]), database=Database(values["database"]))
     except FileNotFoundError:
-        # The first release had only the embedded backends and wrote no record.
+        # Release 0.1.0 had only the embedded backends and wrote no record.
         used = (data_dir / "s3").is_dir() and (data_dir / "postgres").is_dir()
         return Backends() if used else None
     except (ValueError, KeyError, TypeError) as error:

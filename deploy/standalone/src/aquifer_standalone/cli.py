@@ -79,7 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     demo.add_argument(
         "--store",
-        choices=[each.value for each in Store if each is not Store.EXISTING],
+        choices=[store.value for store in Store if store is not Store.EXISTING],
         default=Store.EMBEDDED.value,
         help="object store to start; all but embedded must be on PATH",
     )
@@ -200,18 +200,18 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--store",
-        choices=[each.value for each in Store],
+        choices=[store.value for store in Store],
         help="minio and the emulators must be on PATH; existing is set by AQUIFER_STORAGE_* (default: the folder's, or embedded)",
     )
     parser.add_argument(
         "--database",
-        choices=[each.value for each in Database],
+        choices=[database.value for database in Database],
         help="existing is set by AQUIFER_METADATA_DATABASE__DSN (default: the folder's, or embedded)",
     )
 
 
 def _options(arguments: argparse.Namespace) -> Options:
-    return Options(**{each.name: getattr(arguments, each.name) for each in fields(Options)})
+    return Options(**{field.name: getattr(arguments, field.name) for field in fields(Options)})
 
 
 def _backends(arguments: argparse.Namespace) -> Backends:

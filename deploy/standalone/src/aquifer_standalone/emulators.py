@@ -38,11 +38,11 @@ class Emulator(ABC):
         port: LoopbackPort | None = None,
         program: str | None = None,
     ) -> None:
-        found = shutil.which(program or self.PROGRAM)
-        if found is None:
+        path = shutil.which(program or self.PROGRAM)
+        if path is None:
             raise InvalidConfigurationError(f"{self.PROGRAM} is not on PATH; run `{self._INSTALL}`")
         self.bucket = bucket
-        self._program = str(Path(found).absolute())
+        self._program = str(Path(path).absolute())
         self._root = root.resolve()
         self._port = port or hold_port()
         self._url = f"http://{LOOPBACK}:{self._port.number}"
@@ -79,14 +79,14 @@ class Emulator(ABC):
 
     def sizes(self, prefix: str = "") -> dict[str, int]:
         """The size of each object under a prefix. Blocks."""
-        found: dict[str, int] = {}
+        sizes: dict[str, int] = {}
         token: str | None = None
         with closing(cloud_client(self.options(self.bucket))) as client:
             while True:
                 page = client.list_page(prefix, token, PAGE_OBJECTS)
-                found |= {each.key: each.size_bytes for each in page.objects}
+                sizes |= {info.key: info.size_bytes for info in page.objects}
                 if not (token := page.next_token):
-                    return found
+                    return sizes
 
     def _is_ready(self) -> bool:
         self.create_bucket(self.bucket)
@@ -94,7 +94,7 @@ class Emulator(ABC):
 
 
 class Azurite(Emulator):
-    """Microsoft's emulator. It saves its index every five seconds, so a crash loses the latest writes."""
+    """Microsoft's emulator of Blob Storage. It saves its index every five seconds, so a crash loses the latest writes."""
 
     PROGRAM = "azurite-blob"
     _INSTALL = "npm install --global azurite@3.35.0"
@@ -135,7 +135,7 @@ class Azurite(Emulator):
 
 
 class FakeGcsServer(Emulator):
-    """Francisco Souza's emulator. It checks no credentials."""
+    """Francisco Souza's emulator of Google Cloud Storage. It checks no credentials."""
 
     PROGRAM = "fake-gcs-server"
     _INSTALL = "go install github.com/fsouza/fake-gcs-server@v1.56.1"

@@ -37,7 +37,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """The attributes mean what those of `StackSettings` and `Options` do. The defaults are a new folder's."""
+    """The recorded options of a folder; see `StackSettings` and `Options` for their meaning. The defaults are a new folder's."""
 
     port_offset: int = 0
     brokers: int = 3
@@ -57,7 +57,7 @@ class Layout:
         return f"http://{LOOPBACK}:{stable_port('collector', self.port_offset)}"
 
     def record(self, data_dir: Path) -> None:
-        """Stores it atomically."""
+        """Writes the layout to the folder atomically."""
         replace_private(data_dir / _FILE, json.dumps(asdict(self), indent=2) + "\n")
 
 
@@ -67,21 +67,21 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
     Raises:
         InvalidConfigurationError: the file is invalid, or `brokers` contradicts it.
     """
-    had = _recorded(data_dir)
-    if "coordinators" not in had:
-        had = _derived(data_dir, had) | had
+    recorded = _recorded(data_dir)
+    if "coordinators" not in recorded:
+        recorded = _derived(data_dir, recorded) | recorded
     given = {name: value for name, value in asdict(options).items() if value is not None}
     given.pop("secure", None)
-    if "replica_topics" in given and not (had | given).get("read_replica"):
+    if "replica_topics" in given and not (recorded | given).get("read_replica"):
         raise InvalidConfigurationError("--replica-topics has no effect; also give --read-replica")
-    if "brokers" in had and "brokers" in given:
+    if "brokers" in recorded and "brokers" in given:
         count = given.pop("brokers")
-        return _with_running(Layout(**had | given), count, data_dir)
-    return Layout(**had | given)
+        return _with_running(Layout(**recorded | given), count, data_dir)
+    return Layout(**recorded | given)
 
 
 def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
-    """Brokers above `count` may hold replicas, so they stay, stopped."""
+    """Returns the layout with `count` running brokers. Those above it may hold replicas, so they are kept as stopped brokers."""
     running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
     if count == len(running):
         return layout
@@ -101,7 +101,7 @@ def _recorded(data_dir: Path) -> dict[str, Any]:
         values = json.loads(decode_edited_text(file.read_bytes()))
         values["stopped_brokers"] = tuple(_checked(n, int) for n in values["stopped_brokers"])
         overrides = values["broker_overrides"].items()
-        values["broker_overrides"] = {int(n): dict(each) for n, each in overrides}
+        values["broker_overrides"] = {int(n): dict(properties) for n, properties in overrides}
         return {
             name: _checked(values[name], type(default))
             for name, default in asdict(Layout()).items()
@@ -129,27 +129,27 @@ def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
     if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):
         return {}
     brokers = _numbered(data_dir, "broker", "properties")
-    found: dict[str, Any] = {"brokers": max(brokers, default=0)}
+    derived: dict[str, Any] = {"brokers": max(brokers, default=0)}
     if coordinators := _numbered(logs, "coordinator", "log"):
-        found["coordinators"] = max(coordinators)
+        derived["coordinators"] = max(coordinators)
     # Releases without the file had no console, and at first no coordinator.
     if recorded and (logs / "metadata.log").exists():
-        found["console"] = (logs / "console.log").exists()
+        derived["console"] = (logs / "console.log").exists()
         if brokers and not (logs / "coordinator.log").exists():
-            found["coordinators"] = 0
+            derived["coordinators"] = 0
     plain = [n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})]
     if plain:
         # The file of a stopped broker may be from an earlier start.
         properties = load_properties(brokers[min(plain, key=layout.stopped_brokers.__contains__)])
-        found["stateless"] = is_true(properties, _STATELESS)
-        found["metadata_topic"] = "remote.log.metadata.manager.class.name" not in properties
+        derived["stateless"] = is_true(properties, _STATELESS)
+        derived["metadata_topic"] = "remote.log.metadata.manager.class.name" not in properties
         endpoint = properties.get("aquifer.telemetry.endpoint", "")
         # A demo's collector had some free port.
         if endpoint != layout.collector and (recorded or LOOPBACK not in endpoint):
-            found["otlp"] = endpoint
-    return found
+            derived["otlp"] = endpoint
+    return derived
 
 
 def _numbered(folder: Path, name: str, suffix: str) -> dict[int, Path]:
     pattern = re.compile(rf"{name}-(\d+)\.{suffix}")
-    return {int(n[1]): each for each in folder.glob("*") if (n := pattern.fullmatch(each.name))}
+    return {int(n[1]): file for file in folder.glob("*") if (n := pattern.fullmatch(file.name))}

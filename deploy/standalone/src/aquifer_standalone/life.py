@@ -80,23 +80,23 @@ class ProcessRun:
             ProcessFailedError: the process ended first, or the deadline passed.
         """
         loop = asyncio.get_running_loop()
-        born = loop.time()
+        started_s = loop.time()
         exited = asyncio.create_task(self._process.wait())
         error: Exception | None = None
         try:
             while True:
                 try:
                     if await self._spec.readiness():
-                        return loop.time() - born
+                        return loop.time() - started_s
                 except Exception as raised:
                     error = raised
                 await asyncio.wait({exited}, timeout=_PROBE_INTERVAL_S)
-                if (why := self._hopeless(loop.time() - born)) is not None:
+                if (why := self._failure_reason(loop.time() - started_s)) is not None:
                     raise ProcessFailedError(why) from error
         finally:
             exited.cancel()
 
-    def _hopeless(self, waited_s: float) -> str | None:
+    def _failure_reason(self, waited_s: float) -> str | None:
         if self.pid is None:
             return f"exited with code {self._process.returncode} before it was ready"
         if waited_s > self._spec.ready_timeout_s:

@@ -31,13 +31,13 @@ class MinioServer:
         program: str = "minio",
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        found = shutil.which(program)
-        if found is None:
+        path = shutil.which(program)
+        if path is None:
             raise InvalidConfigurationError(
                 f"{program} is not on PATH; install MinIO (conda-forge has it as minio-server)"
             )
         self.bucket = bucket
-        self._program = Path(found).absolute()
+        self._program = Path(path).absolute()
         self._root = root.resolve()
         self._environment = dict(environment or {})
         self._port = port or hold_port()

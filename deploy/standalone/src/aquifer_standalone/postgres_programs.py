@@ -95,7 +95,7 @@ def _on_path() -> Iterator[Path]:
 
 
 def _major_version(program: Path) -> int | None:
-    """None if the program is missing or does not run."""
+    """Returns the major version of a PostgreSQL program; None if it is missing or does not run."""
     try:
         ended = subprocess.run(
             [program.absolute(), "--version"],
@@ -106,5 +106,5 @@ def _major_version(program: Path) -> int | None:
         )
     except (OSError, ValueError, subprocess.SubprocessError):
         return None
-    found = re.search(rb"\(PostgreSQL\) (\d+)", ended.stdout)
-    return int(found[1]) if found else None
+    match = re.search(rb"\(PostgreSQL\) (\d+)", ended.stdout)
+    return int(match[1]) if match else None

@@ -5,7 +5,6 @@ import signal
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 import structlog
@@ -15,7 +14,7 @@ from aquifer_standalone.spec import ProcessSpec
 
 logger = structlog.get_logger(__name__)
 
-_GIVE_UP_AFTER_LIVES = 3
+_MAX_START_ATTEMPTS = 3
 _LOG_TAIL_BYTES = 4_000
 
 
@@ -52,22 +51,22 @@ class ChildProcess:
         self.log_file = log_dir / f"{spec.name}.log"
         self._state = ProcessState.STOPPED
         self.restarts = 0
-        self._life: ProcessRun | None = None
-        self._lives: asyncio.Task[None] | None = None
+        self._run: ProcessRun | None = None
+        self._task: asyncio.Task[None] | None = None
         self._ready = asyncio.Event()
         self._was_ready = False
-        self._ended_lives = 0
+        self._ended_runs = 0
         self._last_error: Exception | None = None
 
     @property
     def pid(self) -> int | None:
         """The process id while the process runs."""
-        return self._life.pid if self._life is not None else None
+        return self._run.pid if self._run is not None else None
 
     @property
     def state(self) -> ProcessState:
         """The lifecycle state. A process that is ready has a `pid`."""
-        # The exit code arrives a few turns of the event loop before `_live` resumes.
+        # The exit code arrives a few turns of the event loop before `_keep_running` resumes.
         if self._state is ProcessState.READY and self.pid is None:
             return ProcessState.BACKING_OFF
         return self._state
@@ -88,14 +87,14 @@ class ChildProcess:
         Raises:
             ProcessFailedError: it was not ready within `ready_timeout_s`, or kept exiting before it was.
         """
-        if self._lives is not None:
+        if self._task is not None:
             raise RuntimeError(f"{self.spec.name} is already started")
-        self._was_ready, self._ended_lives, self._last_error = False, 0, None
-        self._lives = asyncio.create_task(self._live(), name=f"lives of {self.spec.name}")
+        self._was_ready, self._ended_runs, self._last_error = False, 0, None
+        self._task = asyncio.create_task(self._keep_running(), name=f"runs of {self.spec.name}")
         waiting = asyncio.create_task(self._ready.wait())
         try:
             async with asyncio.timeout(self.spec.ready_timeout_s):
-                await asyncio.wait({self._lives, waiting}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({self._task, waiting}, return_when=asyncio.FIRST_COMPLETED)
         except TimeoutError:
             pass
         except asyncio.CancelledError:
@@ -122,14 +121,14 @@ class ChildProcess:
 
     async def stop(self) -> None:
         """Send the stop signal, then SIGKILL after the grace period; idempotent."""
-        lives, self._lives = self._lives, None
-        if lives is None:
+        task, self._task = self._task, None
+        if task is None:
             return
         self._state = ProcessState.STOPPING
-        lives.cancel()
-        await asyncio.wait({lives})
+        task.cancel()
+        await asyncio.wait({task})
         self._state = ProcessState.STOPPED
-        if not lives.cancelled() and (error := lives.exception()) is not None:
+        if not task.cancelled() and (error := task.exception()) is not None:
             raise error
 
     async def kill(self) -> None:
@@ -141,59 +140,54 @@ class ChildProcess:
         await self.start()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_exc: object) -> None:
         await self.stop()
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to the running process, for example to crash it; nothing happens when it does not run."""
-        if self._life is not None:
-            self._life.signal(number)
+        if self._run is not None:
+            self._run.signal(number)
 
-    async def _live(self) -> None:
+    async def _keep_running(self) -> None:
         loop = asyncio.get_running_loop()
         policy = self.spec.restart
         delay_s = policy.initial_s
         while True:
-            born = loop.time()
+            started_s = loop.time()
             try:
-                await self._live_once()
+                await self._run_once()
             except Exception as error:
                 self._last_error = error
                 logger.warning("process_start_failed", process=self.spec.name, error=str(error))
-            self._ended_lives += 1
-            if not self._was_ready and self._ended_lives >= _GIVE_UP_AFTER_LIVES:
+            self._ended_runs += 1
+            if not self._was_ready and self._ended_runs >= _MAX_START_ATTEMPTS:
                 return
-            if loop.time() - born >= policy.reset_after_s:
+            if loop.time() - started_s >= policy.reset_after_s:
                 delay_s = policy.initial_s
             self._state = ProcessState.BACKING_OFF
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, policy.max_s)
             self.restarts += 1
 
-    async def _live_once(self) -> None:
+    async def _run_once(self) -> None:
         self._state = ProcessState.STARTING
         name = self.spec.name
         if self.spec.prepare is not None:
             await self.spec.prepare()
-        self._life = life = await ProcessRun.spawn(self.spec, self.log_file)
+        self._run = run = await ProcessRun.spawn(self.spec, self.log_file)
         try:
-            took_s = await life.until_ready()
+            took_s = await run.until_ready()
             self._was_ready = True
             self._state = ProcessState.READY
             self._ready.set()
-            logger.info("process_ready", process=name, pid=life.pid, took_s=round(took_s, 3))
-            exit_code = await life.until_exit()
+            logger.info("process_ready", process=name, pid=run.pid, took_s=round(took_s, 3))
+            exit_code = await run.until_exit()
             logger.warning(
                 "process_exited", process=name, exit_code=exit_code, log=str(self.log_file)
             )
         finally:
             self._ready.clear()
-            await life.end()
+            await run.end()
 
     def _failure(self) -> str:
         why = f": {self._last_error}" if self._last_error is not None else ""

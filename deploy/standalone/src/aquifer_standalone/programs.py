@@ -41,8 +41,6 @@ async def run_program(
     """Runs a program without input and waits for its end; it is killed when the caller stops waiting.
 
     Args:
-        argv: the program and its arguments.
-        timeout_s: maximum run time.
         cwd: its directory; None: this process's.
         output: where its standard output goes; None: captured.
         errors_apart: keeps standard error out of the output.

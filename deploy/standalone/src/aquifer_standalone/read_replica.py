@@ -25,8 +25,8 @@ class ReplicaSettings:
 
     Attributes:
         source: a cluster id, which is needed if both broker nodes and Apache Kafka use the stack.
-        topics: a regular expression.
-        name: of its database, and the prefix of its processes `NAME-metadata`, `NAME-1` ... and `NAME-console`.
+        topics: a regular expression for the topics that it serves.
+        name: the name of its database, and the prefix of its processes `NAME-metadata`, `NAME-1` ... and `NAME-console`.
         broker: further properties of its brokers.
     """
 
@@ -39,7 +39,7 @@ class ReplicaSettings:
 
 
 class ReadReplica:
-    """Its processes belong to the stack's supervisor, and stop with it."""
+    """A read replica whose processes belong to the stack's supervisor, and stop with it."""
 
     def __init__(self, stack: Stack, settings: ReplicaSettings) -> None:
         """Raises `InvalidConfigurationError` if the stack does not run its database server."""

@@ -73,7 +73,7 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
 async def _running(
     stack: Stack, layout: Layout, replica: ReadReplica | None
 ) -> AsyncIterator[None]:
-    """The collector outlasts the stack, so that the last spans have a receiver."""
+    """Runs the stack and the read replica. The trace collector outlasts them, so that the last spans have a receiver."""
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
@@ -156,7 +156,7 @@ async def serve_until_signal(
             try:
                 await stopping.wait()
             finally:
-                _remove(state_file)
+                state_file.unlink(missing_ok=True)  # noqa: ASYNC240
     except asyncio.CancelledError:
         if not stopping.is_set():
             raise
@@ -168,7 +168,7 @@ def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]
     """Running processes and their addresses, as plain data, with the options of `up` that describe them."""
     settings = stack.settings
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
-    brokers |= {each: stack.address("broker", each - 1) for each in stack.brokers}
+    brokers |= {number: stack.address("broker", number - 1) for number in stack.brokers}
     parts = ("storage", "metadata", "manager", "coordinator", "s3", "emulator", "postgres")
     return {
         "pid": os.getpid(),
@@ -207,7 +207,3 @@ def _write(file: Path, state: dict[str, Any]) -> None:
     fresh = file.with_suffix(".new")
     fresh.write_text(json.dumps(state, indent=2) + "\n")
     fresh.replace(file)
-
-
-def _remove(file: Path) -> None:
-    file.unlink(missing_ok=True)

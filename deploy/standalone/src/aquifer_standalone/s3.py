@@ -93,7 +93,7 @@ class EmbeddedS3:
             env=_ENVIRONMENT,
             cwd=self._data_dir.parent,
             prepare=self._prepare,
-            readiness=self._ready,
+            readiness=lambda: s3_writable(self.target, self.bucket),
             ports=self._ports,
             ready_timeout_s=60.0,
             # It has written everything out after a second, then may wait for idle connections to close.
@@ -125,9 +125,6 @@ class EmbeddedS3:
         handle = os.open(self._identities_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with os.fdopen(handle, "w") as file:
             json.dump({"identities": [identity]}, file)
-
-    async def _ready(self) -> bool:
-        return await s3_writable(self.target, self.bucket)
 
 
 def _weed() -> Path:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import Final, Self
 
 from aquifer_client.journal.store import GrpcJournalStore
@@ -139,7 +139,7 @@ class Stack:
         self._added_properties = dict(settings.broker_overrides)
         self._brokers = set(range(1, settings.brokers + 1)) - set(settings.stopped_brokers)
         for name in filter(self.runs, _BROKER_LISTENERS):
-            release_all(self._ports[name][each - 1] for each in self.stopped_brokers)
+            release_all(self._ports[name][number - 1] for number in self.stopped_brokers)
         self.credentials = Credentials(self._root) if settings.secure else None
         self._postgres = self._postgres_server()
         self._s3 = self._s3_server()
@@ -154,12 +154,7 @@ class Stack:
         await self.supervisor.start()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_exc: object) -> None:
         await self.supervisor.stop()
 
     @property
@@ -193,7 +188,7 @@ class Stack:
         """`bootstrap.servers` for Kafka clients: of the broker nodes, or of Apache Kafka when there are none."""
         if self.kafka is not None and not self.settings.brokers:
             return self.kafka.bootstrap
-        return ",".join(self.address("broker", each - 1) for each in self.brokers)
+        return ",".join(self.address("broker", number - 1) for number in self.brokers)
 
     @property
     def brokers(self) -> list[int]:
@@ -208,7 +203,7 @@ class Stack:
     @property
     def coordinators(self) -> list[str]:
         """The names of the coordinators' processes, running or not."""
-        return [_name("coordinator", each) for each in range(len(self._ports["coordinator"]))]
+        return [_name("coordinator", number) for number in range(len(self._ports["coordinator"]))]
 
     def log_dir(self, broker_id: int) -> Path:
         """The log directory of the process `broker-N`."""
@@ -271,8 +266,10 @@ class Stack:
 
     async def replace_brokers(self, *broker_ids: int, kill: bool = False) -> None:
         """Stops these brokers, with SIGKILL if `kill`, and deletes each `log_dir`. Then empty ones start at their addresses."""
-        children = {each: self._broker(each) for each in broker_ids}
-        await asyncio.gather(*(self._discard(c, each, kill=kill) for each, c in children.items()))
+        children = {broker_id: self._broker(broker_id) for broker_id in broker_ids}
+        await asyncio.gather(
+            *(self._discard(c, number, kill=kill) for number, c in children.items())
+        )
         await asyncio.gather(*(child.start() for child in children.values()))
 
     async def active_coordinator(self) -> str | None:
@@ -283,7 +280,7 @@ class Stack:
         settings = self.credentials.grpc_client(Role.VIEWER) if self.credentials else None
         async with connect(self.address("metadata"), settings=settings) as channel:
             shards = (await GrpcJournalStore(channel).describe()).shards
-        owners = {each.address for each in shards if each.owner}
+        owners = {shard.address for shard in shards if shard.owner}
         for name in self.coordinators:
             if self.supervisor.child(name).spec.env["AQUIFER_COORDINATOR_ADVERTISED"] in owners:
                 return name
@@ -294,7 +291,7 @@ class Stack:
         if self._emulator is not None:
             return self._emulator.sizes(prefix)
         listing = self.s3.target.client(timeout_s=120).list_objects(BUCKET, prefix, recursive=True)
-        return {str(each.object_name): each.size or 0 for each in listing}
+        return {str(info.object_name): info.size or 0 for info in listing}
 
     def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
         """The keys under the bucket's WAL prefix: all, or only those of coordinated or of leader-based topics. Blocks."""
@@ -322,7 +319,7 @@ class Stack:
         return is_true(properties, "broker.stateless")
 
     def _hold_broker_ports(self, number: int) -> None:
-        """Holds all of them or none, so that the lists of ports stay aligned."""
+        """Holds all ports of a new broker or none, so that the lists of ports stay aligned."""
         held = {
             name: held_ports(self.settings, name, 1, after=number)
             for name in filter(self.runs, _BROKER_LISTENERS)
@@ -377,11 +374,7 @@ class Stack:
 
     def _specs(self) -> list[ProcessSpec]:
         specs = [
-            *(
-                self._backend_spec(server)
-                for server in (self._postgres, self._s3)
-                if server is not None
-            ),
+            *(self._backend_spec(server) for server in (self._postgres, self._s3) if server),
             self.service_spec("metadata", ("postgres",), self._metadata_environment()),
             *([self._emulator.spec()] if self._emulator else []),
             self.service_spec(
@@ -392,10 +385,12 @@ class Stack:
             needs = ("metadata", "storage")
             specs.append(self.service_spec("manager", needs, self._manager_environment()))
             specs += [
-                self.service_spec("coordinator", needs, self._coordinator_environment(each), each)
-                for each in range(self.settings.coordinators)
+                self.service_spec(
+                    "coordinator", needs, self._coordinator_environment(number), number
+                )
+                for number in range(self.settings.coordinators)
             ]
-            specs += [self._broker_spec(each - 1) for each in self.brokers]
+            specs += [self._broker_spec(number - 1) for number in self.brokers]
         if self.settings.console:
             specs.append(self.console_spec(self._ports["console"][0]))
         if self.kafka is not None:
@@ -438,7 +433,7 @@ class Stack:
         )
 
     def console_spec(self, port: LoopbackPort) -> ProcessSpec:
-        """Sets every variable that names a cluster, because the shell's may be those of another."""
+        """Describes the console's process. It sets every variable that names a cluster, because the shell's may name another."""
         no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),
@@ -449,16 +444,10 @@ class Stack:
         environment = {f"AQUIFER_ADMIN_{name}": value or "" for name, value in values.items()}
         if self.credentials:
             environment |= self.credentials.cli_environment(Role.VIEWER)
+        address = f"{LOOPBACK}:{port.number}"
         return ProcessSpec(
             name="console",
-            argv=(
-                sys.executable,
-                "-m",
-                "aquifer_admin",
-                "console",
-                "--listen",
-                f"{LOOPBACK}:{port.number}",
-            ),
+            argv=(sys.executable, "-m", "aquifer_admin", "console", "--listen", address),
             env=environment,
             cwd=self._root,
             readiness=lambda: tcp_open(LOOPBACK, port.number),
@@ -514,7 +503,7 @@ class Stack:
         }
 
     def _coordinator_address(self, number: int) -> str:
-        """Where brokers reach it."""
+        """The address at which brokers reach a coordinator."""
         return self.address("coordinator", number)
 
     def _broker_spec(self, number: int) -> ProcessSpec:
@@ -522,11 +511,9 @@ class Stack:
         properties = self._root / f"broker-{broker_id}.properties"
         values = {**self._broker_properties(number), **self._added_properties.get(broker_id, {})}
         properties.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
-        tls = (
-            ssl.create_default_context(cafile=self.credentials.ca_file)
-            if self.credentials
-            else None
-        )
+        tls = None
+        if self.credentials:
+            tls = ssl.create_default_context(cafile=self.credentials.ca_file)
         listeners = filter(self.runs, _BROKER_LISTENERS)
         return ProcessSpec(
             name=f"broker-{broker_id}",

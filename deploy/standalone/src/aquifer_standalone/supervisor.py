@@ -6,7 +6,6 @@ import graphlib
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 import structlog
@@ -100,18 +99,13 @@ class Supervisor:
         child = self._children[name]
         await child.stop()
         release_all(child.spec.ports)
-        self._set_children({key: each for key, each in self._children.items() if key != name})
+        self._set_children({key: other for key, other in self._children.items() if key != name})
 
     async def __aenter__(self) -> Self:
         await self.start()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_exc: object) -> None:
         await self.stop()
 
     def _new_child(self, spec: ProcessSpec) -> ChildProcess:

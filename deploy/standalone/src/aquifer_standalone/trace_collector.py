@@ -110,11 +110,11 @@ class TraceCollector(rpc.TraceServiceServicer):
 
     def counters(self, name: str) -> dict[Attributes, float]:
         """Values of a counter received so far by its attributes, over all processes."""
-        found: dict[Attributes, float] = {}
+        totals: dict[Attributes, float] = {}
         for (metric, _, attributes), value in self._counters.values.items():
             if metric == name:
-                found[attributes] = found.get(attributes, 0) + value
-        return found
+                totals[attributes] = totals.get(attributes, 0) + value
+        return totals
 
     async def wait_for(self, wanted: Callable[[Trace], bool], timeout_s: float = 15.0) -> Trace:
         """The newest trace that `wanted` accepts, waiting for late spans.

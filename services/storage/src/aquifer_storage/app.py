@@ -108,6 +108,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         metadata = None if source is None else GrpcMetadataView(source)
         clusters = StoredClusters(objects, settings.key_prefix)
         records = OwnerRecords(objects, settings.key_prefix)
+        keys = ObjectKeys(settings.key_prefix)
         identity = owner = None
         if metadata is not None:
             if not settings.read_only:
@@ -120,7 +121,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 )
             identity = StoreIdentity(
                 objects,
-                ObjectKeys(settings.key_prefix),
+                keys,
                 metadata,
                 store_location(settings),
                 address=store_address(settings),
@@ -128,7 +129,6 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 read_only=settings.read_only,
             )
             probes["store identity"] = identity.probe
-        keys = ObjectKeys(settings.key_prefix)
         deleting = LimitedObjectStore(objects, limits, Work.DELETE)
         purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
@@ -229,16 +229,13 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 storage.require_identity,
             ),
         )
-        for loop in (
-            ()
-            if settings.read_only
-            else (
+        if not settings.read_only:
+            for loop in (
                 trash_purging(purge, identity),
                 upload_sweeping(settings, backend, identity),
                 leftover_sweeping(settings, backend, limits, identity, metadata),
-            )
-        ):
-            await stack.enter_async_context(loop)
+            ):
+                await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
 
 
@@ -279,7 +276,7 @@ def _request_settings(settings: StorageSettings) -> tuple[int, float]:
     return group.connections, group.hedge_ratio
 
 
-def _values(settings: CloudSettings) -> dict[str, Any]:
+def _values(settings: S3Settings | CloudSettings) -> dict[str, Any]:
     return {
         name: value.get_secret_value() if isinstance(value, SecretStr) else value
         for name, value in settings
@@ -298,9 +295,9 @@ def store_location(settings: StorageSettings) -> str:
 
 
 def store_address(settings: StorageSettings) -> str:
-    """What tells stores with one `store_location` apart. It holds no credentials."""
+    """Returns a string that distinguishes stores with the same `store_location`. It holds no credentials."""
     if settings.backend is Backend.FILESYSTEM:
-        # Another volume at the same path. Unlike the device number, the inode survives a restart.
+        # The inode reveals another volume at the same path. Unlike the device number, it survives a restart.
         root = settings.filesystem.root
         with suppress(OSError):  # the store's check reports that
             if not settings.read_only:
@@ -315,7 +312,9 @@ def store_address(settings: StorageSettings) -> str:
     if azure.connection_string is None:
         return f"{azure.account} {azure.endpoint}"
     fields = azure.connection_string.get_secret_value().strip().lower().split(";")
-    return " ".join(each for each in fields if each.startswith(("accountname=", "blobendpoint=")))
+    return " ".join(
+        field for field in fields if field.startswith(("accountname=", "blobendpoint="))
+    )
 
 
 async def metadata_channel(
@@ -335,7 +334,7 @@ async def metadata_channel(
 
 
 async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
-    """A database that has just been replaced is compared with the store before its first caller is served."""
+    """Learns the cluster's identity, and compares a database that was just replaced with the store before a caller is served."""
     await refresh_identity(source)
     if store.owner is not None:
         await store.require_store()
@@ -388,6 +387,8 @@ def metadata_loops(
 def _guarded(
     identity: StoreIdentity | None, sweep: Callable[[], Awaitable[int]]
 ) -> Callable[[], Awaitable[int]]:
+    """Returns a sweep that first checks that the store may be changed."""
+
     async def run() -> int:
         if identity is not None:
             await identity.require()
@@ -397,7 +398,7 @@ def _guarded(
 
 
 def trash_purging(purge: TrashPurge, identity: StoreIdentity | None) -> SupervisedLoop:
-    """The loop that erases what has had its time in the trash."""
+    """The loop that erases segments whose time in the trash has ended."""
     return SupervisedLoop(
         "trash purge",
         _guarded(identity, purge.erase_due),
@@ -487,32 +488,14 @@ def s3_options(settings: S3Settings, key_prefix: str = "") -> S3Options:
     """Converts the settings to the adapter's options."""
     given, provider = settings.model_fields_set, settings.credentials_provider
     has_keys = provider == "static" or bool(given & {"access_key", "secret_key"})
-    return S3Options(
-        endpoint=settings.endpoint,
-        bucket=settings.bucket,
-        access_key=settings.access_key if has_keys else "",
-        secret_key=settings.secret_key.get_secret_value() if has_keys else "",
-        region=settings.region if "region" in given else None,
-        credentials_provider=provider,
-        credentials_endpoint=settings.credentials_endpoint,
-        sse=settings.sse,
-        sse_kms_key_id=settings.sse_kms_key_id,
-        key_prefix=key_prefix,
-        secure=settings.secure,
-        ca_file=None if settings.ca_file is None else str(settings.ca_file),
-        credentials_file=None
-        if settings.credentials_file is None
-        else str(settings.credentials_file),
-        profile=settings.profile,
-        virtual_host_style=settings.virtual_host_style,
-        sign_payloads=settings.sign_payloads,
-        create_bucket=settings.create_bucket,
-        connections=settings.connections,
-        hedge_ratio=settings.hedge_ratio,
-        connect_timeout_s=settings.connect_timeout_s,
-        read_timeout_s=settings.read_timeout_s,
-        retry_timeout_s=settings.retry_timeout_s,
-    )
+    converted: dict[str, Any] = {
+        "region": settings.region if "region" in given else None,
+        "ca_file": settings.ca_file and str(settings.ca_file),
+        "credentials_file": settings.credentials_file and str(settings.credentials_file),
+    }
+    if not has_keys:
+        converted |= {"access_key": "", "secret_key": ""}
+    return S3Options(key_prefix=key_prefix, **_values(settings) | converted)
 
 
 def storage_options(settings: StorageSettings) -> StorageOptions:

@@ -41,7 +41,7 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket. If unset, the region in an AWS endpoint comes first, then `AWS_REGION` or `AWS_DEFAULT_REGION` for providers other than `static`."""
+    """Region of the bucket. If unset, an AWS endpoint names it, or else `AWS_REGION` or `AWS_DEFAULT_REGION` unless the provider is `static`."""
     secure: bool = False
     """Uses TLS even if the endpoint does not start with https://."""
     ca_file: Path | None = None
@@ -53,23 +53,23 @@ class S3Settings(Group):
     credentials_provider: Literal[
         "static", "environment", "web_identity", "container", "instance"
     ] = "static"
-    """Source of credentials; `static` uses the two keys or the credentials file. There is no fallback between sources."""
+    """The only source of credentials; `static` uses the two keys or the credentials file."""
     credentials_endpoint: str | None = None
     """URL of STS, the container agent or the instance metadata service; unset: from the provider's `AWS_*` variable."""
     sse: Literal["none", "s3", "kms"] = "none"
     """Server-side encryption requested for new objects; `none` leaves it to the bucket's default."""
     sse_kms_key_id: str | None = None
-    """Key for `kms`; unset: the store's default key."""
+    """KMS key for `sse=kms`; unset: the store's default key."""
     virtual_host_style: bool | None = None
     """Uses virtual-hosted addressing; unset: path style, except on AWS."""
     sign_payloads: bool = True
-    """Signs the payload's SHA-256 on connections without TLS. If off, only its CRC-32C is signed, which uses a fifth less CPU."""
+    """Signs each payload's SHA-256 if there is no TLS. If off, only the CRC-32C is signed, which saves a fifth of the CPU."""
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
     connections: PositiveInt = 32
     """Maximum concurrent requests; read-ahead uses at most half."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs, and of uploads of WAL files, that are sent again because their response is late; 0 disables hedging."""
+    """Maximum fraction of GETs and WAL uploads that are resent when their response is late; 0 disables this."""
     connect_timeout_s: PositiveFloat = 5.0
     """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0
@@ -95,7 +95,7 @@ class CloudSettings(Group):
     connections: PositiveInt = 32
     """Maximum concurrent requests; read-ahead uses at most half."""
     hedge_ratio: float = Field(default=0.04, ge=0, le=1)
-    """Maximum fraction of GETs, and of uploads of WAL files, that are sent again because their response is late; 0 disables hedging."""
+    """Maximum fraction of GETs and WAL uploads that are resent when their response is late; 0 disables this."""
     connect_timeout_s: PositiveFloat = 5.0
     """Connection timeout."""
     read_timeout_s: PositiveFloat = 30.0
@@ -114,7 +114,7 @@ class GcsSettings(CloudSettings):
     credentials_file: Path | None = None
     """JSON key of a service account, or a configuration of workload identity federation; unset: Application Default Credentials."""
     anonymous: bool = False
-    """Sends no credentials and looks for none, for an emulator. Required with an http:// endpoint."""
+    """Uses no credentials, for an emulator. Required with an http:// endpoint."""
 
 
 class AzureSettings(CloudSettings):
@@ -127,7 +127,7 @@ class AzureSettings(CloudSettings):
     endpoint: str | None = None
     """URL of the account's Blob service; unset: `https://ACCOUNT.blob.core.windows.net`."""
     account_key: SecretStr | None = None
-    """Shared key of the account. Without a key, SAS token or connection string, `DefaultAzureCredential` finds a workload identity, managed identity or service principal."""
+    """Shared key of the account. Without a key, SAS token or connection string, Azure's `DefaultAzureCredential` is used."""
     sas_token: SecretStr | None = None
     """Shared access signature with the permissions read, write, delete and list."""
     connection_string: SecretStr | None = None
@@ -170,7 +170,7 @@ class CopySettings(Group):
     part_size_bytes: int = Field(default=32 * MIB, ge=5 * MIB, le=1 << 30)
     """Part size of multipart uploads; S3 requires at least 5 MiB."""
     single_put_max_bytes: int = Field(default=64 * MIB, ge=0, le=1 << 30)
-    """Logs up to this size are uploaded in one request."""
+    """Segments up to this size are uploaded in one request."""
     parallel_parts: int | None = Field(default=None, ge=1, le=64)
     """Concurrent part uploads per copy, within the memory budget; unset: sized from the store's observed speed."""
     budget_bytes: PositiveInt = 160 * MIB
@@ -178,15 +178,13 @@ class CopySettings(Group):
     timeout_s: PositiveFloat = 6 * 3600.0
     """Maximum duration of a copy, regardless of the caller's deadline."""
     sweep_uploads_after_s: PositiveFloat = 24 * 3600.0
-    """Age at which an unfinished multipart upload counts as abandoned and is aborted; at least `timeout_s`."""
+    """Age at which an unfinished multipart upload is aborted; at least `timeout_s`."""
     sweep_interval_s: PositiveFloat = 3600.0
     """Interval between sweeps of unfinished uploads; the first runs at startup."""
     sweep_objects_after_s: PositiveFloat = 24 * 3600.0
-    """Age, by the store's clock, at which objects without a manifest count as failed copies and are
-    deleted; at least twice `timeout_s`.
-    """
+    """Age, by the store's clock, at which the objects of failed copies are deleted; at least twice `timeout_s`."""
     sweep_objects_interval_s: PositiveFloat = 24 * 3600.0
-    """Interval between sweeps of leftover objects. Each lists the whole store; the first runs at startup."""
+    """Interval between sweeps for failed copies. Each lists the whole store; the first runs at startup."""
 
     @model_validator(mode="after")
     def _copies_end_before_they_are_garbage(self) -> Self:
@@ -203,7 +201,7 @@ class ReadSettings(Group):
     chunk_cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for chunks, cached or being read."""
     read_ahead_bytes: int = Field(default=96 * MIB, ge=0)
-    """Maximum read-ahead for a sequential reader, which is sized from the store's observed speed; 0 disables it."""
+    """Maximum read-ahead per sequential reader; 0 disables it. The amount adapts to the store's speed."""
     read_size_bytes: PositiveInt = 12 * MIB
     """Target size of a read request to the store, rounded up to whole chunks."""
     read_timeout_s: PositiveFloat = 60.0
@@ -216,7 +214,7 @@ class WalSettings(Group):
     cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
     max_transfers: PositiveInt = 16
-    """Maximum concurrent uploads of WAL files, and likewise downloads. Each holds a file in memory."""
+    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory."""
 
 
 class DiskCacheSettings(Group):
@@ -239,11 +237,11 @@ class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Addresses as host:port, separated by commas. Unset: a wrong bucket or prefix is not refused, a second owner of the cluster is not noticed, and stalled deletions are not finished."""
+    """Comma-separated host:port addresses. Without them, the service detects no wrong bucket or second database, and finishes no stalled deletions."""
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
-    """Time between checks of the store's identity and the cluster's owner record, and between searches for stalled deletions."""
+    """Interval between checks for a wrong bucket, a second database and stalled deletions."""
     deletion_stalled_after_s: PositiveFloat = 10.0
     """Age at which this service finishes a segment deletion that Apache Kafka started."""
 
@@ -262,7 +260,7 @@ class StorageSettings(ServiceSettings):
     key_prefix: str = ""
     """Prefix of every object key."""
     read_only: bool = False
-    """Refuses every write and deletion in the store, for rehearsing a recovery beside the running cluster."""
+    """Refuses all writes and deletions, so that a recovery can be rehearsed while the cluster runs."""
     metadata: MetadataLinkSettings = MetadataLinkSettings()
     """The metadata service that describes this store."""
     s3: S3Settings = Field(default_factory=S3Settings)  # keeps `model_fields_set` meaningful
@@ -284,8 +282,6 @@ class StorageSettings(ServiceSettings):
     disk_cache: DiskCacheSettings = DiskCacheSettings()
     """On-disk chunk cache."""
     limits_file: Path | None = None
-    """JSON file with limits per kind of work (copy, fetch, verify, delete), applied within seconds
-    when it changes: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`; unset: no limits.
-    """
+    """JSON file that limits copy, fetch, verify and delete, reloaded on change: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`."""
     limits_check_interval_s: PositiveFloat = 1.0
     """Interval between checks of the limits file."""

@@ -18,7 +18,7 @@ def key(number: int) -> ChunkKey:
 async def loaded(cache: ChunkCache, number: int, size_bytes: int = 10) -> ChunkEntry:
     """A chunk that was read and is not in use."""
     entry = cache.add(key(number), size_bytes)
-    await cache.give_room(entry)
+    await cache.wait_for_room(entry)
     cache.complete(entry, bytes(size_bytes))
     return entry
 
@@ -59,7 +59,7 @@ async def test_chunks_in_use_stay_and_newcomers_wait_their_turn() -> None:
         cache.pin(entry)
     newcomers = [cache.add(key(number), 10) for number in (2, 3)]
     async with asyncio.TaskGroup() as group:
-        waits = [group.create_task(cache.give_room(entry)) for entry in newcomers]
+        waits = [group.create_task(cache.wait_for_room(entry)) for entry in newcomers]
         await asyncio.sleep(0)
         assert not any(wait.done() for wait in waits)
         cache.unpin(held[0])
@@ -76,9 +76,9 @@ async def test_cancelled_waiter_takes_no_memory() -> None:
     held = await loaded(cache, 0)
     cache.pin(held)
     gone, last = cache.add(key(1), 10), cache.add(key(2), 10)
-    wait = asyncio.create_task(cache.give_room(gone))
+    wait = asyncio.create_task(cache.wait_for_room(gone))
     async with asyncio.TaskGroup() as group:
-        group.create_task(cache.give_room(last))
+        group.create_task(cache.wait_for_room(last))
         await asyncio.sleep(0)
         wait.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -103,7 +103,7 @@ async def test_failed_load_reaches_all_waiters_and_is_not_cached() -> None:
     """A failed load does not poison the cache."""
     cache = ChunkCache(10)
     entry = cache.add(key(0), 10)
-    await cache.give_room(entry)
+    await cache.wait_for_room(entry)
     cache.pin(entry)
     cache.fail(entry, RemoteStorageUnavailableError("no"))
     with pytest.raises(RemoteStorageUnavailableError):

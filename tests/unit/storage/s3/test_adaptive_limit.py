@@ -38,7 +38,9 @@ def clock() -> QuickClock:
 
 @pytest.fixture
 async def limit(clock: QuickClock) -> AsyncIterator[AdaptiveLimit]:
-    limit = AdaptiveLimit("s3", "get", most=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)
+    limit = AdaptiveLimit(
+        "s3", "get", max_requests=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock
+    )
     yield limit
     await limit.close()
 
@@ -205,7 +207,7 @@ async def change(limits, clock, key, error=None):
 async def test_only_rejections_of_several_objects_lower_the_limit_of_writes(
     clock: QuickClock, keys: list[str | None], *, is_lowered: bool
 ) -> None:
-    limits = RequestLimits("s3", most=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)
+    limits = RequestLimits("s3", max_requests=16, stall_timeout_s=STALL_TIMEOUT_S, clock=clock)
     for key in keys:
         await change(limits, clock, key or "other", SLOW_DOWN if key else None)
     assert (limits.of("put_object").value < 16) is is_lowered

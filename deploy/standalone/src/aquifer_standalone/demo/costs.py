@@ -32,7 +32,7 @@ class Measurement:
     @property
     def network_usd_per_tib(self) -> float:
         """Cost of cross-zone traffic."""
-        size_bytes = sum(self.traffic[each] for each in ("brokers", "clients", "coordinator"))
+        size_bytes = sum(self.traffic[source] for source in ("brokers", "clients", "coordinator"))
         return self._per_tib(DEFAULT_PRICES.of_traffic(size_bytes))
 
     @property

@@ -104,7 +104,9 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
     produced = measured[_COORDINATED].produced
     ok &= await _reads_back(newcomers, _COORDINATED, produced, "from the new brokers")
     ok &= await _drains(stack, newcomers, _COORDINATED, produced)
-    console.print(comparison({_TITLES.get(topic, topic): each for topic, each in measured.items()}))
+    console.print(
+        comparison({_TITLES.get(topic, topic): result for topic, result in measured.items()})
+    )
     console.print(ASSUMPTIONS)
     return ok
 
@@ -134,7 +136,7 @@ def _create_topics(bootstrap: str) -> None:
 
 async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) -> bool:
     console.print(f"[bold]{topic}[/], read {when}:")
-    ends = {number: digest.records for number, digest in produced.digests.items()}
+    ends = produced.end_offsets
     consumed = await asyncio.to_thread(
         consume, bootstrap, topic, uuid4().hex, ends, progress=lambda _: None, client=_CLIENT
     )

@@ -16,18 +16,21 @@ _DEADLINE_S: Final = 120.0
 _POLL_S: Final = 0.2
 
 
-async def show_metadata_topic(suite: Stack) -> None:
+async def show_metadata_topic(stack: Stack) -> None:
     """Wait until the metadata topic would survive the loss of a broker."""
-    replicas = suite.settings.brokers
-    found = await _wait_for_partitions(
-        suite.bootstrap, DEFAULT_NAME, "replicated", lambda each: len(each.isrs) == replicas
+    replicas = stack.settings.brokers
+    partitions = await _wait_for_partitions(
+        stack.bootstrap,
+        DEFAULT_NAME,
+        "replicated",
+        lambda partition: len(partition.isrs) == replicas,
     )
     console.print(
-        f"segment metadata in [bold]{DEFAULT_NAME}[/]: {len(found)} partitions, replication factor {replicas}"
+        f"segment metadata in [bold]{DEFAULT_NAME}[/]: {len(partitions)} partitions, replication factor {replicas}"
     )
 
 
-async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
+async def kill_leader(stack: Stack, topic: str, tiers: TierWatch) -> str:
     """Kill the leader of partition 0 permanently, wait for the failover, and return the surviving
     brokers' addresses.
 
@@ -35,17 +38,23 @@ async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
         TimeoutError: the replicas were not in sync, or none took over.
     """
     before = await _wait_for_partitions(
-        suite.bootstrap, topic, "in sync", lambda each: len(each.isrs) == len(each.replicas)
+        stack.bootstrap,
+        topic,
+        "in sync",
+        lambda partition: len(partition.isrs) == len(partition.replicas),
     )
     victim = before[0].leader
-    survivors = [node for node in range(1, suite.settings.brokers + 1) if node != victim]
-    bootstrap = ",".join(suite.address("broker", node - 1) for node in survivors)
+    survivors = [node for node in range(1, stack.settings.brokers + 1) if node != victim]
+    bootstrap = ",".join(stack.address("broker", node - 1) for node in survivors)
 
     killed_at = time.monotonic()
-    await suite.supervisor.child(f"broker-{victim}").kill()
+    await stack.supervisor.child(f"broker-{victim}").kill()
     with console.status(f"killed broker {victim}; waiting for its lease to expire"):
         after = await _wait_for_partitions(
-            bootstrap, topic, "led by a live broker", lambda each: each.leader in survivors
+            bootstrap,
+            topic,
+            "led by a live broker",
+            lambda partition: partition.leader in survivors,
         )
     console.print(
         f"[bold]kill -9 broker {victim}[/]: new leaders after {time.monotonic() - killed_at:.1f} s"
@@ -55,25 +64,28 @@ async def kill_leader(suite: Stack, topic: str, tiers: TierWatch) -> str:
             f"  partition {number}: leader {after[number].leader}, ISR {after[number].isrs}"
         )
     async for _ in tiers.until(
-        lambda states: all(each.leader in survivors for each in states), timeout_s=_DEADLINE_S
+        lambda states: all(state.leader in survivors for state in states), timeout_s=_DEADLINE_S
     ):
         pass
     return bootstrap
 
 
-async def replace_all_brokers(suite: Stack, topic: str) -> str:
+async def replace_all_brokers(stack: Stack, topic: str) -> str:
     """Kill every broker at once, start as many stateless ones, and return their addresses once they lead the topic.
 
     Raises:
         TimeoutError: they did not take over.
     """
-    old, killed_at = suite.brokers, time.monotonic()
-    await asyncio.gather(*(suite.supervisor.child(f"broker-{each}").kill() for each in old))
+    old, killed_at = stack.brokers, time.monotonic()
+    await asyncio.gather(*(stack.supervisor.child(f"broker-{node}").kill() for node in old))
     with console.status("killed every broker; starting new, empty ones"):
-        new = await asyncio.gather(*(suite.add_broker(STATELESS) for _ in old))
-        bootstrap = ",".join(suite.address("broker", each - 1) for each in new)
+        new = await asyncio.gather(*(stack.add_broker(STATELESS) for _ in old))
+        bootstrap = ",".join(stack.address("broker", node - 1) for node in new)
         await _wait_for_partitions(
-            bootstrap, topic, "led by a new broker", lambda each: each.leader not in (-1, *old)
+            bootstrap,
+            topic,
+            "led by a new broker",
+            lambda partition: partition.leader not in (-1, *old),
         )
     console.print(
         f"[bold]kill -9 all {len(old)} brokers[/]: {len(new)} new, empty, stateless brokers serve"

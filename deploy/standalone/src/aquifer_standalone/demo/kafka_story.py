@@ -76,62 +76,62 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
                 otlp_endpoint=collector.endpoint,
                 kafka=KafkaSettings(installation=installation, plugin=plugin, properties=_QUICK),
             )
-            async with Stack(settings) as suite:
-                assert suite.kafka is not None
-                count = len(suite.supervisor.status())
+            async with Stack(settings) as stack:
+                assert stack.kafka is not None
+                count = len(stack.supervisor.status())
                 console.rule(f"[bold]Apache Kafka {version} on Aquifer")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
-                ok = await _story(suite, suite.kafka, lines, megabytes * MIB)
+                ok = await _story(stack, stack.kafka, lines, megabytes * MIB)
                 trace = await plugin_fetch_trace(collector)
                 console.print(trace_tree(trace))
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1
 
 
-async def _story(suite: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int) -> bool:
+async def _story(stack: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int) -> bool:
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
-        create_topic, suite.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
+        create_topic, stack.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
     )
     produced = await produce_lines(
-        suite.bootstrap,
+        stack.bootstrap,
         TOPIC,
         lines,
         partitions=PARTITIONS,
         base_ms=base_ms,
         min_bytes=min_bytes,
     )
-    ends = {number: digest.records for number, digest in produced.digests.items()}
-    topic_id = await asyncio.to_thread(_topic_id, suite.bootstrap)
-    async with KafkaTierWatch.open(suite, TOPIC, topic_id, ends) as tiers:
+    ends = produced.end_offsets
+    topic_id = await asyncio.to_thread(_topic_id, stack.bootstrap)
+    async with KafkaTierWatch.open(stack, TOPIC, topic_id, ends) as tiers:
         await show_copying(tiers, produced)
-        cold_start = await show_local_retention(suite.bootstrap, TOPIC, tiers)
-    consumed = await consume_all(suite.bootstrap, TOPIC, produced, cold_start)
+        cold_start = await show_local_retention(stack.bootstrap, TOPIC, tiers)
+    consumed = await consume_all(stack.bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
-    same &= await _consume_with_java(suite, cluster, produced, ends)
-    if not (same and await _show_segments(suite)):
+    same &= await _consume_with_java(stack, cluster, produced, ends)
+    if not (same and await _show_segments(stack)):
         return False
     history = digests_below(repeated(lines, min_bytes), base_ms, cold_start)
-    return await _read_from_replica(suite, Outcome(digests=history, seconds=produced.seconds))
+    return await _read_from_replica(stack, Outcome(digests=history, seconds=produced.seconds))
 
 
-async def _read_from_replica(suite: Stack, history: Outcome) -> bool:
+async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
     """Stops Kafka, and reads the tiered records from a read replica."""
-    replica = ReadReplica(suite, ReplicaSettings())
+    replica = ReadReplica(stack, ReplicaSettings())
     with console.status("stop Apache Kafka, and start a read replica"):
-        await suite.supervisor.child(name_of(1)).stop()
+        await stack.supervisor.child(name_of(1)).stop()
         await replica.start()
     console.print("Apache Kafka is stopped; a read replica serves what it has tiered")
     return compare(history, await consume_all(replica.bootstrap, TOPIC, history, {}))
 
 
 async def _consume_with_java(
-    suite: Stack, cluster: KafkaCluster, produced: Outcome, ends: dict[int, int]
+    stack: Stack, cluster: KafkaCluster, produced: Outcome, ends: dict[int, int]
 ) -> bool:
-    tools = KafkaTools(cluster.settings.installation, suite.bootstrap)
-    scratch = suite.settings.data_dir / "console-consumer.out"
+    tools = KafkaTools(cluster.settings.installation, stack.bootstrap)
+    scratch = stack.settings.data_dir / "console-consumer.out"
     with console.status("consume from offset 0 (Java console consumer)"):
         consumed = await consume_with_java(tools, TOPIC, ends, scratch)
     scratch.unlink()
@@ -139,9 +139,9 @@ async def _consume_with_java(
     return compare(produced, consumed)
 
 
-async def _show_segments(suite: Stack) -> bool:
+async def _show_segments(stack: Stack) -> bool:
     """List and verify the remote segments with the `aquifer` command."""
-    where = ("--metadata", suite.address("metadata"), "--storage", suite.address("storage"))
+    where = ("--metadata", stack.address("metadata"), "--storage", stack.address("storage"))
     listed = await _aquifer("segments", "list", TOPIC, "--partition", "0", *where)
     verified = await _aquifer("segments", "verify", "--topic", TOPIC, *where, quiet=True)
     console.print(

@@ -21,29 +21,29 @@ class KafkaTierWatch(TierWatch):
 
     def __init__(
         self,
-        suite: Stack,
+        stack: Stack,
         topic: str,
         topic_id: KafkaUuid,
         ends: dict[int, int],
         metadata: GrpcRemoteLogMetadataManager,
     ) -> None:
-        super().__init__(suite, topic, len(ends))
-        assert suite.kafka is not None
+        super().__init__(stack, topic, len(ends))
+        assert stack.kafka is not None
         self._topic_id = topic_id
         self._ends = ends
         self._metadata = metadata
-        [self._folder] = suite.kafka.log_dirs(_BROKER)
+        [self._folder] = stack.kafka.log_dirs(_BROKER)
 
     @classmethod
     @asynccontextmanager
     async def open(
-        cls, suite: Stack, topic: str, topic_id: KafkaUuid, ends: dict[int, int]
+        cls, stack: Stack, topic: str, topic_id: KafkaUuid, ends: dict[int, int]
     ) -> AsyncIterator[Self]:
         """A watch of a topic with these log end offsets."""
         metadata = GrpcRemoteLogMetadataManager()
-        await metadata.configure({"endpoints": suite.address("metadata")})
+        await metadata.configure({"endpoints": stack.address("metadata")})
         try:
-            yield cls(suite, topic, topic_id, ends, metadata)
+            yield cls(stack, topic, topic_id, ends, metadata)
         finally:
             await metadata.close()
 

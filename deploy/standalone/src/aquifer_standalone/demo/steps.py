@@ -1,4 +1,4 @@
-"""The steps that both demos share, with their output."""
+"""The steps that the demos share, with their output."""
 
 import asyncio
 import os
@@ -127,13 +127,12 @@ async def consume_all(
     """Consumes everything from offset 0 and prints the rate."""
     with _bar() as bar:
         task = bar.add_task("consume from offset 0 (consumer group)", total=produced.size_bytes)
-        until = {number: digest.records for number, digest in produced.digests.items()}
         outcome = await asyncio.to_thread(
             consume,
             bootstrap,
             topic,
             f"demo-{os.getpid()}",
-            until,
+            produced.end_offsets,
             cold_below=cold_below,
             progress=lambda moved: bar.update(task, completed=moved),
         )
@@ -152,7 +151,7 @@ def figures(verb: str, outcome: Outcome, client: str = "Python") -> str:
 
 async def show_copying(tiers: TierWatch, produced: Outcome) -> None:
     """Waits until every rolled segment is remote."""
-    ends = {number: digest.records for number, digest in produced.digests.items()}
+    ends = produced.end_offsets
     with _bar() as bar:
         task = bar.add_task("copy to the object store")
         async for states in tiers.until(

@@ -67,32 +67,32 @@ async def run_demo(
                 otlp_endpoint=collector.endpoint,
                 manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000"},
             )
-            async with Stack(settings) as suite:
+            async with Stack(settings) as stack:
                 settings.backends.record(folder)
-                count = len(suite.supervisor.status())
+                count = len(stack.supervisor.status())
                 console.rule("[bold]Aquifer: a Kafka log out to object storage and back")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
                 if metadata_topic:
-                    await show_metadata_topic(suite)
-                async with ManagerTierWatch.open(suite, TOPIC, PARTITIONS) as tiers:
-                    return await _story(suite, tiers, collector, lines, wanted_bytes)
+                    await show_metadata_topic(stack)
+                async with ManagerTierWatch.open(stack, TOPIC, PARTITIONS) as tiers:
+                    return await _story(stack, tiers, collector, lines, wanted_bytes)
 
 
 async def _story(
-    suite: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], wanted_bytes: int
+    stack: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], wanted_bytes: int
 ) -> int:
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
         create_topic,
-        suite.bootstrap,
+        stack.bootstrap,
         TOPIC,
         PARTITIONS,
         replicas=_BROKERS,
         segment_bytes=segment_bytes,
     )
     produced = await produce_lines(
-        suite.bootstrap,
+        stack.bootstrap,
         TOPIC,
         lines,
         partitions=PARTITIONS,
@@ -100,15 +100,15 @@ async def _story(
         min_bytes=min_bytes,
     )
     await show_copying(tiers, produced)
-    await show_local_retention(suite.bootstrap, TOPIC, tiers)
-    bootstrap = await kill_leader(suite, TOPIC, tiers)
-    cold_start = {each.partition: each.local_log_start_offset for each in await tiers.read()}
+    await show_local_retention(stack.bootstrap, TOPIC, tiers)
+    bootstrap = await kill_leader(stack, TOPIC, tiers)
+    cold_start = {state.partition: state.local_log_start_offset for state in await tiers.read()}
     consumed = await consume_all(bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
-    found = await asyncio.to_thread(_lookup, bootstrap, base_ms, cold_start)
+    lookup_ok = await asyncio.to_thread(_lookup, bootstrap, base_ms, cold_start)
     console.print(trace_tree(await cold_fetch_trace(collector)))
-    ok = same and found
+    ok = same and lookup_ok
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1
 

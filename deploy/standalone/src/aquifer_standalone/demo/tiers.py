@@ -40,8 +40,8 @@ class PartitionTiers:
 class TierWatch(ABC):
     """Monitors a topic's partitions and their objects in the bucket."""
 
-    def __init__(self, suite: Stack, topic: str, partitions: int) -> None:
-        self._suite = suite
+    def __init__(self, stack: Stack, topic: str, partitions: int) -> None:
+        self._stack = stack
         self._topic = topic
         self._partitions = partitions
 
@@ -71,27 +71,27 @@ class TierWatch(ABC):
 
     def stored(self) -> dict[int, tuple[int, int]]:
         """Partition -> (bytes, objects) in the bucket."""
-        found: dict[int, tuple[int, int]] = {}
-        for key, size_bytes in self._suite.object_sizes(f"{self._topic}-").items():
+        totals: dict[int, tuple[int, int]] = {}
+        for key, size_bytes in self._stack.object_sizes(f"{self._topic}-").items():
             partition = int(key.split("/")[1])
-            size, count = found.get(partition, (0, 0))
-            found[partition] = (size + size_bytes, count + 1)
-        return found
+            size, count = totals.get(partition, (0, 0))
+            totals[partition] = (size + size_bytes, count + 1)
+        return totals
 
 
 class ManagerTierWatch(TierWatch):
     """Reads the manager's view, the brokers' directories and the bucket."""
 
-    def __init__(self, suite: Stack, topic: str, partitions: int, channel: Channel) -> None:
-        super().__init__(suite, topic, partitions)
+    def __init__(self, stack: Stack, topic: str, partitions: int, channel: Channel) -> None:
+        super().__init__(stack, topic, partitions)
         self._manager = RemoteLogManagerServiceStub(channel)
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, suite: Stack, topic: str, partitions: int) -> AsyncIterator[Self]:
-        """A watch of a topic of the suite."""
-        async with connect([suite.address("manager")]) as channel:
-            yield cls(suite, topic, partitions, channel)
+    async def open(cls, stack: Stack, topic: str, partitions: int) -> AsyncIterator[Self]:
+        """A watch of a topic of the stack."""
+        async with connect([stack.address("manager")]) as channel:
+            yield cls(stack, topic, partitions, channel)
 
     async def read(self) -> list[PartitionTiers]:
         """The partitions that the manager knows, by number."""
@@ -111,7 +111,7 @@ class ManagerTierWatch(TierWatch):
     ) -> PartitionTiers:
         partition = state.topic_id_partition.partition
         size, objects = stored.get(partition, (0, 0))
-        folder = self._suite.log_dir(state.leader_broker_id) / f"{self._topic}-{partition}"
+        folder = self._stack.log_dir(state.leader_broker_id) / f"{self._topic}-{partition}"
         return PartitionTiers(
             partition=partition,
             leader=state.leader_broker_id,

@@ -39,6 +39,11 @@ class Outcome:
         return sum(digest.records for digest in self.digests.values())
 
     @property
+    def end_offsets(self) -> dict[int, int]:
+        """The log end offset of each partition, since offsets count from 0."""
+        return {number: digest.records for number, digest in self.digests.items()}
+
+    @property
     def size_bytes(self) -> int:
         """Bytes of keys and values of all partitions."""
         return sum(digest.size_bytes for digest in self.digests.values())
@@ -105,7 +110,7 @@ def produce(
 def digests_below(
     lines: Iterator[Line], base_ms: int, ends: Mapping[int, int]
 ) -> dict[int, PartitionDigest]:
-    """Of what `produce` wrote to each partition below an offset."""
+    """Returns the digests of what `produce` wrote to each partition below an offset."""
     digests = {partition: PartitionDigest() for partition in ends}
     for number, line in enumerate(lines):
         offset, partition = divmod(number, len(ends))
@@ -212,12 +217,12 @@ class _Reader:
 
     def read_all(self, consumer: Consumer) -> None:
         seen = 0
-        last_news = time.monotonic()
+        last_record_s = time.monotonic()
         while seen < self._wanted:
             messages = consumer.consume(num_messages=10_000, timeout=1.0)
             if messages:
-                last_news = time.monotonic()
-            elif time.monotonic() - last_news > _IDLE_S:
+                last_record_s = time.monotonic()
+            elif time.monotonic() - last_record_s > _IDLE_S:
                 raise TimeoutError(
                     f"{self._wanted - seen} of {self._wanted} records were not received"
                 )

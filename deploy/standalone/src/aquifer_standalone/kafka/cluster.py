@@ -130,7 +130,7 @@ class KafkaCluster:
         settings = self.settings
         if settings.plugin is None:
             return {}
-        found = {
+        properties = {
             "remote.log.storage.manager.class.path": str(self._jar),
             "remote.log.metadata.manager.class.path": str(self._jar),
             "rsm.config.aquifer.storage.endpoints": settings.storage,
@@ -138,8 +138,8 @@ class KafkaCluster:
         }
         if settings.otlp_endpoint:
             for prefix in ("rsm", "rlmm"):
-                found[f"{prefix}.config.aquifer.telemetry.endpoint"] = settings.otlp_endpoint
-        return found
+                properties[f"{prefix}.config.aquifer.telemetry.endpoint"] = settings.otlp_endpoint
+        return properties
 
     def _spec(self, broker_id: int, depends_on: Sequence[str]) -> ProcessSpec:
         file = self._root / f"{name_of(broker_id)}.properties"

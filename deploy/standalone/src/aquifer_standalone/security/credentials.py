@@ -39,7 +39,7 @@ def is_secure(data_dir: Path) -> bool:
 
 
 class Credentials:
-    """Creates missing files and keeps existing ones, so that edits survive a restart."""
+    """The credentials in a data folder. Missing files are created and existing ones kept, so that edits survive a restart."""
 
     def __init__(self, data_dir: Path) -> None:
         self.folder = data_dir.resolve() / _FOLDER
@@ -63,7 +63,7 @@ class Credentials:
 
     @property
     def replica_identities_file(self) -> Path:
-        """Of a read replica's own metadata service, where its brokers are brokers."""
+        """The identities file of a read replica's own metadata service, in which the replica's brokers have the broker role."""
         people = [*self._lines_of(Role.OPERATOR), *self._lines_of(Role.VIEWER)]
         lines = [f"replica {Role.BROKER} cert:replica", *people]
         return self._file("replica.identities", lambda: "\n".join(lines))

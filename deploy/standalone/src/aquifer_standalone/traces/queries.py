@@ -45,7 +45,7 @@ def query_handler(store: TraceStore) -> grpc.GenericRpcHandler:
 
 
 def _recent(store: TraceStore, search: Search) -> list[TraceSummary]:
-    found = (
+    matches = (
         kept
         for kept in store
         if search.activity in (None, kept.activity)
@@ -53,7 +53,7 @@ def _recent(store: TraceStore, search: Search) -> list[TraceSummary]:
         and (search.topic is None or any(e.records.topic == search.topic for e in kept.extents))
     )
     limit = min(max(search.limit, 0), protocol.MAX_RESULTS)
-    return [_summary(kept, search.topic) for kept in _newest_of_each_activity(found, limit)]
+    return [_summary(kept, search.topic) for kept in _newest_of_each_activity(matches, limit)]
 
 
 def _detail(store: TraceStore, trace_id: str) -> list[TraceDetail]:
@@ -101,7 +101,7 @@ def _related(store: TraceStore, trace_id: str) -> list[RelatedTrace]:
         return "a span link" if is_linked else ""
 
     shared = {kept: what for kept in store if kept is not own and (what := shared_with(kept))}
-    topic = next((each.records.topic for each in own.extents), None)
+    topic = next((extent.records.topic for extent in own.extents), None)
     return [
         RelatedTrace(summary=_summary(kept, topic), shared=shared[kept])
         for kept in reversed(_newest_of_each_activity(shared, _MAX_RELATED))
@@ -122,7 +122,7 @@ def _overlap(one: Extent, other: Extent) -> str:
 
 
 def _newest_of_each_activity(traces: Iterable[KeptTrace], limit: int) -> list[KeptTrace]:
-    """The activities take turns until the limit is reached. The result is newest first."""
+    """Returns up to `limit` traces, newest first, taking them from the activities in turn."""
     newest = sorted(traces, key=lambda kept: -kept.start_ns)
     seen: Counter[Activity] = Counter()
     turns = {}
@@ -152,14 +152,16 @@ def _summary(kept: KeptTrace, topic: str | None = None) -> TraceSummary:
 
 def _records(kept: KeptTrace, topic: str | None) -> tuple[Records, ...]:
     """Leaves out a bare topic or partition that another span describes better."""
-    named = [each.records for each in kept.extents]
-    topics = {each.topic for each in named if each.partition is not None}
-    partitions = {(each.topic, each.partition) for each in named if each.start_offset is not None}
+    named = [extent.records for extent in kept.extents]
+    topics = {records.topic for records in named if records.partition is not None}
+    partitions = {
+        (records.topic, records.partition) for records in named if records.start_offset is not None
+    }
     best = [
-        each
-        for each in named
-        if not (each.partition is None and each.topic in topics)
-        and not (each.start_offset is None and (each.topic, each.partition) in partitions)
+        records
+        for records in named
+        if not (records.partition is None and records.topic in topics)
+        and not (records.start_offset is None and (records.topic, records.partition) in partitions)
     ]
     best.sort(key=lambda e: (e.topic != topic, e.topic, e.partition or 0, e.start_offset or 0))
     return tuple(best[:_MAX_RECORDS])

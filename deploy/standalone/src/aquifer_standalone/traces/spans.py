@@ -29,7 +29,6 @@ class Span:
 
     @property
     def duration_ms(self) -> float:
-        """Duration."""
         return (self.end_ns - self.start_ns) / 1e6
 
 
@@ -41,13 +40,13 @@ class Trace:
 
     def roots(self) -> list[Span]:
         """Spans whose parent was not received, earliest first."""
-        found = [span for span in self.spans.values() if span.parent_id not in self.spans]
-        return sorted(found, key=lambda span: span.start_ns)
+        roots = [span for span in self.spans.values() if span.parent_id not in self.spans]
+        return sorted(roots, key=lambda span: span.start_ns)
 
     def children(self, parent: Span) -> list[Span]:
         """Direct children, earliest first."""
-        found = [span for span in self.spans.values() if span.parent_id == parent.span_id]
-        return sorted(found, key=lambda span: span.start_ns)
+        children = [span for span in self.spans.values() if span.parent_id == parent.span_id]
+        return sorted(children, key=lambda span: span.start_ns)
 
     def walk(self) -> Iterator[tuple[int, Span]]:
         """(depth, span) in tree order."""

@@ -50,7 +50,7 @@ class KeptTrace:
     size_bytes: int = _TRACE_BYTES
 
     def add(self, span: Span) -> None:
-        """Ignores a span that an exporter sent again."""
+        """Adds a span, unless an exporter has sent it before."""
         spans = self.trace.spans
         if span.span_id in spans:
             return
@@ -62,8 +62,8 @@ class KeptTrace:
         spans[span.span_id] = span
         self.size_bytes += _size_bytes(span)
         self.start_ns = min(self.start_ns, span.start_ns)
-        found = _ACTIVITIES.get(span.name, Activity.OTHER)
-        self.activity = min(self.activity, found, key=_RANKS.__getitem__)
+        activity = _ACTIVITIES.get(span.name, Activity.OTHER)
+        self.activity = min(self.activity, activity, key=_RANKS.__getitem__)
         self.linked_ids.update(span.linked_ids)
         named = span.attributes
         self.objects.update(
@@ -80,13 +80,13 @@ class KeptTrace:
 
 
 class TraceStore:
-    """When full, drops the oldest trace of the activity that uses most memory, so that produces do not displace copies."""
+    """Keeps recent traces. When full, it drops the oldest trace of the activity that uses most memory, so produces do not displace copies."""
 
     def __init__(self, max_bytes: int = COLLECTOR_MEMORY.most) -> None:
         self._max_bytes = max_bytes
         self._traces: dict[str, KeptTrace] = {}
         self._queues: dict[Activity, OrderedDict[str, None]] = {
-            each: OrderedDict() for each in Activity
+            activity: OrderedDict() for activity in Activity
         }
         self._bytes = dict.fromkeys(Activity, 0)
 
@@ -122,7 +122,7 @@ def _integer(span: Span, attribute: semconv.Attribute) -> int | None:
 
 
 def _size_bytes(span: Span) -> int:
-    values = (each for each in span.attributes.values() if isinstance(each, str))
+    values = (value for value in span.attributes.values() if isinstance(value, str))
     text = "".join((span.name, span.error, *span.attributes, *values, *span.linked_ids))
     items = len(span.attributes) + len(span.linked_ids)
     return _SPAN_BYTES + _ITEM_BYTES * items + len(text) * (1 if text.isascii() else 4)

@@ -20,7 +20,7 @@ def zone_client(number: int) -> dict[str, str]:
 
 
 class ZonedStack(Stack):
-    """`settings.brokers` is the number of zones, which added brokers join in turn. Coordinators use the first zone's storage.
+    """A stack of `settings.brokers` zones, which added brokers join in turn. Coordinators use the first zone's storage.
 
     A list of links has one entry per storage replica, coordinator or broker, or none if that traffic is not metered.
     """

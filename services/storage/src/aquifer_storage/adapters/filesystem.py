@@ -53,7 +53,6 @@ class FilesystemObjectStore:
         self.totals = RequestTotals(self.backend)
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write or overwrite an object."""
         await self.request("put_object", key, lambda: self._write(key, data), len(data))
         return Written.YES
 
@@ -78,11 +77,10 @@ class FilesystemObjectStore:
         return _FileUpload(self, key, path, target, part_size_bytes)
 
     async def abort_uploads(self, key: str) -> int:
-        """Abort every unfinished upload of a key."""
-        found = await self.request("list_uploads", key, lambda: self._uploads(key))
-        for path in found:
+        paths = await self.request("list_uploads", key, lambda: self._uploads(key))
+        for path in paths:
             await self.request("abort_upload", key, lambda: path.unlink(missing_ok=True))  # noqa: B023
-        return len(found)
+        return len(paths)
 
     async def upload_keys(self, prefix: str) -> AsyncIterator[str]:
         """Yield nothing: uploads are private temporary files, never another program's."""
@@ -93,28 +91,25 @@ class FilesystemObjectStore:
     async def abort_stale_uploads(self, older_than_s: float) -> int:
         """Delete our temporary files that were last written longer ago, by the file system's clock; returns how many."""
         touched_before_s = await self.store_time_ms() / 1000 - older_than_s
-        found = await self.request(
+        paths = await self.request(
             "list_uploads", "", lambda: self._stale_uploads(touched_before_s)
         )
-        for path in found:
+        for path in paths:
             await self.request("abort_upload", path.name, lambda: path.unlink(missing_ok=True))  # noqa: B023
-        return len(found)
+        return len(paths)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object."""
         path = self._path(key)
         return await self.request("get_object", key, lambda: _read(path, position, length_bytes))
 
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges lazily."""
         for length_bytes in lengths_bytes:
             yield await self.get(key, position, length_bytes)
             position += length_bytes
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; None if it is missing."""
         path = self._path(key)
         try:
             return await self.request("head_object", key, lambda: path.stat().st_size)
@@ -136,9 +131,8 @@ class FilesystemObjectStore:
             await self.request("delete_object", key, lambda: self._unlink(path))  # noqa: B023
 
     async def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
-        """Objects whose keys begin with a prefix, in the order of their keys."""
-        for found in await self.request("list_objects", prefix, lambda: self._find(prefix)):
-            yield found
+        for info in await self.request("list_objects", prefix, lambda: self._find(prefix)):
+            yield info
 
     async def check(self) -> None:
         """Check that the root directory is writable, creating it if needed."""
@@ -157,7 +151,6 @@ class FilesystemObjectStore:
         return True
 
     async def close(self) -> None:
-        """Release the threads."""
         self._threads.close()
 
     async def request(
@@ -241,7 +234,7 @@ class FilesystemObjectStore:
 
     def _find(self, prefix: str) -> list[ObjectInfo]:
         folder = (self._root / split_key(prefix)).parent if "/" in prefix else self._root
-        found = []
+        objects = []
         for directory, names, files in os.walk(folder):
             if Path(directory) == self._root:
                 names[:] = [name for name in names if name != _TEMPORARY]
@@ -250,8 +243,8 @@ class FilesystemObjectStore:
                 key = join_key(path.relative_to(self._root).as_posix())
                 if key.startswith(prefix):
                     with suppress(FileNotFoundError):
-                        found.append(_listed(key, path.stat()))
-        return sorted(found, key=lambda listed: listed.key)
+                        objects.append(_listed(key, path.stat()))
+        return sorted(objects, key=lambda listed: listed.key)
 
     def _probe(self) -> int:
         self._temporary.mkdir(parents=True, exist_ok=True)
@@ -280,7 +273,6 @@ class _FileUpload:
         self._part_size_bytes = part_size_bytes
 
     async def put_part(self, number: int, data: Buffer) -> None:
-        """Write a part at its position."""
         position = (number - 1) * self._part_size_bytes
         with self._not_gone():
             await self._store.request(
@@ -288,7 +280,6 @@ class _FileUpload:
             )
 
     async def complete(self) -> bool:
-        """Publish the file unless the target exists."""
         with self._not_gone():
             done = await self._store.request(
                 "complete_upload",
@@ -299,15 +290,13 @@ class _FileUpload:
         return done
 
     async def abort(self) -> None:
-        """Discard the file."""
-        await self._store.request("abort_upload", self._key, self._forget)
-
-    def _forget(self) -> None:
-        self._path.unlink(missing_ok=True)
+        await self._store.request(
+            "abort_upload", self._key, lambda: self._path.unlink(missing_ok=True)
+        )
 
     @contextmanager
     def _not_gone(self) -> Iterator[None]:
-        """The temporary file is missing, not the object."""
+        """Report a missing temporary file as an aborted upload, and not as a missing object."""
         try:
             yield
         except RemoteResourceNotFoundError as error:

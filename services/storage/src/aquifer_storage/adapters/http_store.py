@@ -4,7 +4,7 @@ import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack, aclosing, suppress
 from functools import partial
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
@@ -30,17 +30,14 @@ class BlockingClient(Protocol):
 
     def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
         """Read a range; empty if it starts past the end."""
-        ...
 
     def open(self, key: str, position: int, length_bytes: int | None) -> BaseHTTPResponse:
         """Begin to read a range; the response's connection must be released."""
-        ...
 
     def remove(self, key: str) -> None: ...
 
     def remove_many(self, keys: Sequence[str]) -> Collection[str]:
         """Delete objects with one request; returns the keys that the store reports as gone."""
-        ...
 
     def close(self) -> None: ...
 
@@ -58,7 +55,7 @@ class _OpenResponse(NamedTuple):
 class HttpObjectStore(ABC, Generic[_C]):
     """The part of `domain.ports.ObjectStore` that does not depend on the store's API.
 
-    Wait for a connection here, not in a thread that its holder may need. Streaming reads hold a
+    A request waits for its connection on the event loop, because a waiting thread could block the connection's holder. Streaming reads hold a
     connection at their reader's pace, so they get at most three quarters of the pool.
     """
 
@@ -76,7 +73,7 @@ class HttpObjectStore(ABC, Generic[_C]):
         self._clock = clock or SystemClock()
         self._retry_timeout_s = retry_timeout_s
         self._limits = RequestLimits(
-            name, most=connections, stall_timeout_s=retry_timeout_s, clock=self._clock
+            name, max_requests=connections, stall_timeout_s=retry_timeout_s, clock=self._clock
         )
         self._connections = asyncio.Semaphore(connections)
         self._read_connections = asyncio.Semaphore(max(1, connections * 3 // 4))
@@ -86,7 +83,6 @@ class HttpObjectStore(ABC, Generic[_C]):
         self.totals = RequestTotals(name)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object."""
         if length_bytes == 0:
             return b""
         return await self._hedger.run(
@@ -115,13 +111,13 @@ class HttpObjectStore(ABC, Generic[_C]):
                     yield b""
                 return
             except RemoteStorageUnavailableError as error:
-                is_resigned = credentials is not self._credentials()
-                await retries.pause(error, is_resigned=is_resigned)
+                has_new_credentials = credentials is not self._credentials()
+                await retries.pause(error, has_new_credentials=has_new_credentials)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects, in this order."""
         for key in keys:
-            await self._delete(key)
+            with suppress(RemoteResourceNotFoundError):
+                await self.request("delete_object", key, lambda client: client.remove(key))  # noqa: B023
 
     async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
         """Implements `domain.ports.BulkStore`."""
@@ -154,8 +150,8 @@ class HttpObjectStore(ABC, Generic[_C]):
             try:
                 return await self._attempt(operation, key, call, sent_bytes, retries.attempt)
             except RemoteStorageUnavailableError as error:
-                is_resigned = credentials is not self._credentials()
-                await retries.pause(error, is_resigned=is_resigned)
+                has_new_credentials = credentials is not self._credentials()
+                await retries.pause(error, has_new_credentials=has_new_credentials)
 
     async def _put_object(self, key: str, data: Buffer, write: Callable[[_C], bool]) -> Written:
         """Send a write, which returns whether the store has confirmed its checksum.
@@ -201,12 +197,6 @@ class HttpObjectStore(ABC, Generic[_C]):
                 record.sent(sent_bytes)
                 record.received(len(answer) if isinstance(answer, bytes) else 0)
         return answer
-
-    async def _delete(self, key: str) -> None:
-        try:
-            await self.request("delete_object", key, lambda client: client.remove(key))
-        except RemoteResourceNotFoundError:
-            return
 
     async def _read_once(
         self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
@@ -260,7 +250,7 @@ class HttpObjectStore(ABC, Generic[_C]):
             return _OpenResponse(body, record, resources.pop_all())
 
     def _credentials(self) -> object:
-        """Changes its identity with the credentials, so that a rejected request is tried with the new ones."""
+        """Returns an object that is replaced when the credentials change, so that a rejected request is retried with the new ones."""
         return None
 
     @abstractmethod

@@ -45,7 +45,7 @@ class LimitsFile:
             data = self._path.read_bytes()
             if data == self._applied:
                 return
-            found = _LIMITS.validate_python(parse_edited_json(data))
+            parsed = _LIMITS.validate_python(parse_edited_json(data))
         except ValidationError as error:
             # Its own text quotes the input, and the path may be that of a file with secrets.
             first = error.errors(include_input=False)[0]
@@ -59,9 +59,9 @@ class LimitsFile:
         self._limits.apply(
             {
                 work: WorkLimit(bytes_per_s=limit.bytes_per_s, concurrency=limit.concurrency)
-                for work, limit in found.items()
+                for work, limit in parsed.items()
             }
         )
         self._applied = data
-        limits = {str(work): limit.model_dump() for work, limit in found.items()}
+        limits = {str(work): limit.model_dump() for work, limit in parsed.items()}
         logger.info("work_limits_applied", file=str(self._path), limits=limits)

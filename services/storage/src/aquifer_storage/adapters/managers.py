@@ -78,7 +78,6 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
-        """Copies a segment with its indexes; idempotent for one segment id."""
         return await self.storage.copy_log_segment_data(metadata, data)
 
     def fetch_log_segment(
@@ -87,7 +86,6 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         start_position: int,
         end_position: int | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """The original log's bytes of a range of positions."""
         return self.storage.fetch_log_segment(metadata, start_position, end_position)
 
     def fetch_records(
@@ -99,7 +97,6 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """Whole record batches from an offset."""
         return self.storage.fetch_records(
             metadata,
             fetch_offset,
@@ -112,23 +109,18 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         return await self.storage.fetch_index(metadata, index_type)
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Deletes every object of the segment; idempotent."""
         await self.storage.delete_log_segment_data(metadata)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """Describe a segment from its manifest."""
         return await self.storage.describe_segment(metadata)
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Reads the whole segment and verifies every checksum."""
         return self.storage.verify_segment(metadata)
 
     def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
-        """Segments found by listing the store, from manifests alone."""
         return self.storage.list_stored_segments(prefix)
 
     async def close(self) -> None:
-        """Releases all resources; idempotent."""
         if self._configured is not None:
             await self._configured.close()
 
@@ -139,7 +131,7 @@ class S3RemoteStorageManager(PluggedRemoteStorageManager):
     Properties: `s3.endpoint` (host:port or a URL), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
     (as AWS tools share it, read again when it changes), `s3.region` (that of an AWS endpoint, else us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
     `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
-    those of every one.
+    the common ones.
     """
 
     def _open_store(self, properties: Properties) -> ObjectStore:

@@ -43,7 +43,6 @@ class GrpcMetadataView:
         self._log = RemoteLogMetadataServiceStub(channel)
 
     async def binding(self) -> StoreBinding | None:
-        """The store that metadata describes."""
         try:
             response = await call_unary(self._store.GetStoreBinding, pb.GetStoreBindingRequest())
         except AquiferError as error:
@@ -61,10 +60,9 @@ class GrpcMetadataView:
         return response.new_store_id or str(KafkaUuid.random())
 
     async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
-        """The cluster's identity, and whether it has this topic; None from an older service."""
         request = pb.DescribeOwnerRequest(topic_id="" if topic_id is None else str(topic_id))
         try:
-            found = await call_unary(
+            response = await call_unary(
                 self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
             )
         except AquiferError as error:
@@ -72,12 +70,12 @@ class GrpcMetadataView:
                 return None
             raise
         return OwnerState(
-            cluster_id=found.cluster_id,
-            version=found.version,
-            running=found.running,
-            has_topic=found.has_topic,
-            storage_claims=found.storage_claims,
-            is_new=found.is_new,
+            cluster_id=response.cluster_id,
+            version=response.version,
+            running=response.running,
+            has_topic=response.has_topic,
+            storage_claims=response.storage_claims,
+            is_new=response.is_new,
         )
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
@@ -87,12 +85,12 @@ class GrpcMetadataView:
     async def sample_wal_files(self) -> list[WalAddress]:
         """The newest WAL files that are still needed; an older service omits those of coordinated topics."""
         request = pb.SampleSegmentsRequest(with_coordinated=True)
-        found = await call_unary(self._store.SampleSegments, request)
+        response = await call_unary(self._store.SampleSegments, request)
         return [
             WalAddress(namespace, WalFileId.parse(name))
             for namespace, names in (
-                (found.cluster_id, found.wal_files),
-                (wal_namespace(found.cluster_id), found.coordinated_wal_files),
+                (response.cluster_id, response.wal_files),
+                (wal_namespace(response.cluster_id), response.coordinated_wal_files),
             )
             for name in names
         ]
@@ -100,7 +98,6 @@ class GrpcMetadataView:
     async def bind(
         self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
     ) -> None:
-        """Replace the expected binding."""
         request = pb.PutStoreBindingRequest(
             binding=pb.StoreBinding(**asdict(binding)),
             expected=pb.StoreBinding(**asdict(expected)) if expected else None,
@@ -109,35 +106,36 @@ class GrpcMetadataView:
         await call_unary(self._store.PutStoreBinding, request)
 
     async def has_trash_by_default(self) -> bool:
-        """False from an older service."""
+        """Returns False if the metadata service predates the trash."""
         try:
-            found = await call_unary(self._trash.DescribeTrash, trash_pb.DescribeTrashRequest())
+            response = await call_unary(self._trash.DescribeTrash, trash_pb.DescribeTrashRequest())
         except AquiferError as error:
             if is_unimplemented(error):
                 return False
             raise
-        return bool(found.is_on_by_default)
+        return bool(response.is_on_by_default)
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
-        """An older service has no trash."""
+        """Keeps nothing if the metadata service predates the trash."""
         request = trash_pb.GetDisposalRequest(segment_id=convert.segment_id_to_pb(segment_id))
         try:
-            found = await call_unary(self._trash.GetDisposal, request, deadline_s=_OWNER_DEADLINE_S)
+            response = await call_unary(
+                self._trash.GetDisposal, request, deadline_s=_OWNER_DEADLINE_S
+            )
         except AquiferError as error:
             if is_unimplemented(error):
                 return Disposal()
             raise
         return Disposal(
-            keep_ms=found.keep_ms,
-            reason=found.reason,
-            cluster_id=found.cluster_id,
-            grace_ms=found.grace_ms,
+            keep_ms=response.keep_ms,
+            reason=response.reason,
+            cluster_id=response.cluster_id,
+            grace_ms=response.grace_ms,
         )
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
-        """The last finished segments of the most recently written partitions."""
         response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
-        return [convert.segment_metadata_from_pb(each) for each in response.segments]
+        return [convert.segment_metadata_from_pb(segment) for segment in response.segments]
 
     async def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[RemoteLogSegmentMetadata]:
         """Unfinished deletions that no manager is responsible for; none from an older service."""
@@ -155,22 +153,21 @@ class GrpcMetadataView:
                 raise
 
     async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
-        """Move a segment to another state."""
         request = log_pb.UpdateRemoteLogSegmentMetadataRequest(
             update=convert.segment_update_to_pb(update)
         )
         await call_unary(self._log.UpdateRemoteLogSegmentMetadata, request)
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
-        """Whether a segment is in COPY_SEGMENT_FINISHED."""
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         events = (await call_unary(self._log.GetSegmentHistory, request)).events
         return bool(events) and events[-1].to_state == _LIVE
 
     async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
-        """Its end is unknown, so every later offset of the partition counts.
+        """The segment's end is unknown, so every later offset of the partition counts.
 
-        So is its leader epoch. If its first offset was written after a rebuild, that may have given the offset a second time.
+        Its leader epoch is unknown too. If its first offset was written after a rebuild, the rebuild may have assigned that offset
+        again.
         """
         history = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         if (await call_unary(self._log.GetSegmentHistory, history)).events:
@@ -183,16 +180,16 @@ class GrpcMetadataView:
                 deadline_s=_LISTING_DEADLINE_S,
             )
             held = [
-                range(each.start_offset, each.end_offset + 1)
+                range(segment.start_offset, segment.end_offset + 1)
                 async for page in pages
-                for each in page.segments
-                if each.state == _LIVE and not _is_written_after_rebuild(each, start_offset)
+                for segment in page.segments
+                if segment.state == _LIVE and not _is_written_after_rebuild(segment, start_offset)
             ]
             request = log_pb.GetEarliestLogOffsetRequest(topic_id_partition=where)
             held.append(range((await call_unary(self._log.GetEarliestLogOffset, request)).offset))
         except RemoteResourceNotFoundError:
             return False  # the partition's deletion has finished
-        end_offset = max(start_offset + 1, *(each.stop for each in held))
+        end_offset = max(start_offset + 1, *(offsets.stop for offsets in held))
         return bool(without([range(start_offset, end_offset)], held))
 
 

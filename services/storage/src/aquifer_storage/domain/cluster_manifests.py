@@ -44,7 +44,7 @@ class ClusterManifests:
         """Writes a manifest unless it exists, then deletes the cluster's oldest ones."""
         await self._require_identity()
         await self._objects.create(self._key(cluster_id, sequence), data)
-        own = [each for each in await self.stored() if each.cluster_id == cluster_id]
+        own = [manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id]
         for old in own[_KEPT:]:
             try:
                 await self._objects.delete([self._key(cluster_id, old.sequence)])
@@ -56,12 +56,12 @@ class ClusterManifests:
 
     async def stored(self) -> list[StoredManifest]:
         """Lists the manifests of all clusters, highest sequence number first."""
-        found = [
-            StoredManifest(cluster_id=name[1], sequence=int(name[2]), modified_ms=each.modified_ms)
-            async for each in self._objects.list_objects(self._prefix)
-            if (name := _NAME.fullmatch(each.key, len(self._prefix)))
+        manifests = [
+            StoredManifest(cluster_id=name[1], sequence=int(name[2]), modified_ms=info.modified_ms)
+            async for info in self._objects.list_objects(self._prefix)
+            if (name := _NAME.fullmatch(info.key, len(self._prefix)))
         ]
-        return sorted(found, key=lambda each: each.sequence, reverse=True)
+        return sorted(manifests, key=lambda manifest: manifest.sequence, reverse=True)
 
     def _key(self, cluster_id: str, sequence: int) -> str:
         name = f"{cluster_id}/{sequence:020d}.json.gz"

@@ -1,4 +1,7 @@
-"""Hand-overs of conversions: small immutable objects that supplement a cluster's manifests."""
+"""Hand-overs: small immutable objects that record where a topic's logs stood when it was converted to a coordinated topic.
+
+A rebuild needs them for the conversions that are newer than the cluster manifest.
+"""
 
 import hashlib
 import re
@@ -26,7 +29,7 @@ class HandOvers:
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}conversions/"
 
     async def put(self, cluster_id: str, version: int, data: bytes) -> None:
-        """Writes one. Its name has a digest of the content, so a repetition adds nothing."""
+        """Writes a hand-over. Its name has a digest of the content, so a repetition adds nothing."""
         name = f"{cluster_id}/{version:020d}-{hashlib.sha256(data).hexdigest()[:32]}.json.gz"
         if not (data and _NAME.fullmatch(name)):
             raise InvalidRequestError(
@@ -36,7 +39,7 @@ class HandOvers:
         await self._objects.create(self._prefix + name, data)
 
     async def read(self, cluster_id: str) -> AsyncIterator[tuple[str, bytes]]:
-        """Yields the key and the content of each of a cluster's."""
+        """Yields the key and the content of each of a cluster's hand-overs."""
         for name in await self._names():
             if name[1] == cluster_id:
                 # A cluster that runs beside a rehearsal may have deleted it.
@@ -44,7 +47,7 @@ class HandOvers:
                     yield name.string, await self._objects.get(name.string)
 
     async def delete(self, cluster_id: str, until_version: int) -> None:
-        """Deletes a cluster's up to a version, inclusive."""
+        """Deletes a cluster's hand-overs up to a version, inclusive."""
         keys = [
             name.string
             for name in await self._names()
@@ -55,12 +58,12 @@ class HandOvers:
             await self._objects.delete(keys[start : start + _KEYS_PER_DELETE])
 
     async def cluster_ids(self) -> list[str]:
-        """The clusters that have any."""
+        """The clusters that have hand-overs."""
         return sorted({name[1] for name in await self._names()})
 
     async def _names(self) -> list[re.Match[str]]:
         return [
             name
-            async for each in self._objects.list_objects(self._prefix)
-            if (name := _NAME.fullmatch(each.key, len(self._prefix)))
+            async for info in self._objects.list_objects(self._prefix)
+            if (name := _NAME.fullmatch(info.key, len(self._prefix)))
         ]

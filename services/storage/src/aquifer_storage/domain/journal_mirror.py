@@ -1,4 +1,4 @@
-"""The coordinators' journal in the store: objects whose rounds never change, encrypted if there is a key ring."""
+"""The mirror: the batch coordinator's journal in the store. An object holds rounds, each the entries of one database commit."""
 
 import re
 import secrets
@@ -18,7 +18,8 @@ from aquifer_storage.domain.maintenance.key_usage import KeyReference
 from aquifer_storage.domain.mirror_format import MAGIC, StoredRounds
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
 from aquifer_storage.domain.ports import KeyRing, ObjectStore
-from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
+from aquifer_storage.domain.transform.data_keys import require_ring
+from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey
 
 _CLUSTER_ID: Final = re.compile(r"[\w-]{1,128}", re.ASCII)
 _NAME: Final = re.compile(r"(\d{1,19})/(\d{1,9})-(\d{1,19})-(\d{1,19})", re.ASCII)
@@ -27,15 +28,15 @@ _FOLDER: Final = f"{INTERNAL_FOLDER}journal/"
 
 async def mirrored_clusters(objects: ObjectStore, key_prefix: str) -> list[str]:
     """The clusters that have a mirror under a key prefix."""
-    prefix, found = key_prefix + _FOLDER, set()
-    async for each in objects.list_objects(prefix):
-        if cluster_id := _cluster_of(each.key, prefix):
-            found.add(cluster_id)
-    return sorted(found)
+    prefix, cluster_ids = key_prefix + _FOLDER, set()
+    async for info in objects.list_objects(prefix):
+        if cluster_id := _cluster_of(info.key, prefix):
+            cluster_ids.add(cluster_id)
+    return sorted(cluster_ids)
 
 
 def _cluster_of(key: str, prefix: str) -> str | None:
-    """None if the key is not that of a mirror object."""
+    """Returns the cluster id in the key of a mirror object; None for any other key."""
     cluster_id, _, name = key.removeprefix(prefix).partition("/")
     return cluster_id if _CLUSTER_ID.fullmatch(cluster_id) and _NAME.fullmatch(name) else None
 
@@ -94,11 +95,11 @@ class JournalMirrors:
         return rounds
 
     async def objects(self, cluster_id: str) -> AsyncIterator[MirrorObject]:
-        """Lists a cluster's objects. In a wrong store that would be an empty journal."""
+        """Lists a cluster's objects. The store is verified first, because a wrong one would look like an empty journal."""
         await self._require_store()
         folder = self._folder(cluster_id)
-        async for each in self._objects.list_objects(folder):
-            if name := _NAME.fullmatch(each.key, len(folder)):
+        async for info in self._objects.list_objects(folder):
+            if name := _NAME.fullmatch(info.key, len(folder)):
                 yield MirrorObject(*map(int, name.groups()))
 
     async def cluster_ids(self) -> list[str]:
@@ -110,12 +111,12 @@ class JournalMirrors:
     ) -> dict[MirrorObject, AquiferError]:
         """Deletes objects, and returns why each of the remaining ones was not deleted."""
         await self._require_identity()
-        by_key = {self._key(cluster_id, each): each for each in names}
+        by_key = {self._key(cluster_id, name): name for name in names}
         failed = await self._deleter.delete(list(by_key))
         return {by_key[key]: error for key, error in failed.items()}
 
     async def key_references(self) -> AsyncGenerator[KeyReference, None]:
-        """The `KeySource` of all clusters' mirrors. A corrupt object fails it, because an intact copy may need any key."""
+        """Yields the keys that all clusters' mirrors need. A corrupt object is an error, because an intact copy of it may need any key."""
         async for key, data in self._scan():
             if (wrapped := StoredRounds.decode(key, data).key) is not None:
                 yield KeyReference(key_id=wrapped.key_id, kind="journal", object_key=key)
@@ -145,24 +146,19 @@ class JournalMirrors:
 
     async def _scan(self) -> AsyncIterator[tuple[str, bytes]]:
         prefix = self._key_prefix + _FOLDER
-        async for each in self._scanning.list_objects(prefix):
-            if _cluster_of(each.key, prefix):
+        async for info in self._scanning.list_objects(prefix):
+            if _cluster_of(info.key, prefix):
                 try:
-                    data = await self._scanning.get(each.key)
+                    data = await self._scanning.get(info.key)
                 except RemoteResourceNotFoundError:
                     continue
-                yield each.key, data
+                yield info.key, data
 
     def _ring_for(self, wrapped: WrappedKey) -> KeyRing:
-        if self._ring is None:
-            raise key_unavailable(
-                wrapped.key_id,
-                f"the journal's mirror is encrypted with key {wrapped.key_id!r}, and this service has no key ring",
-            )
-        return self._ring
+        return require_ring(self._ring, wrapped, "the journal's mirror")
 
     def _identity(self, key: str) -> str:
-        """Without the key prefix, so that a store can be moved."""
+        """The name that an object's encryption is bound to. It omits the key prefix, so that a store can be moved."""
         return key.removeprefix(self._key_prefix)
 
     def _folder(self, cluster_id: str) -> str:

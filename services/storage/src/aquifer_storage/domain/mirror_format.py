@@ -12,7 +12,7 @@ from aquifer_storage.domain.transform.envelope import WrappedKey
 from aquifer_storage.domain.wal.format import cipher_for
 
 MAGIC: Final = b"AQJM"
-"""No round starts like this. An older release takes it for a later format of rounds, and stops instead of reporting damage."""
+"""Starts an encrypted object, and no plain one. A release that cannot decrypt sees a later format, and stops instead of reporting damage."""
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">4sBHHH")
 _CRC_BYTES: Final = 4
@@ -63,7 +63,7 @@ class StoredRounds:
                     f"{object_key} has format {version}; upgrade the storage service",
                     reason=ErrorReason.SCHEMA_MISMATCH,
                 )
-            envelope = struct.Struct("".join(f"{each}s" for each in sizes))
+            envelope = struct.Struct("".join(f"{size}s" for size in sizes))
             key_id, algorithm, wrapped = envelope.unpack_from(data, _HEADER.size)
             key = WrappedKey(key_id=key_id.decode(), algorithm=algorithm.decode(), data=wrapped)
         except (struct.error, UnicodeDecodeError) as error:

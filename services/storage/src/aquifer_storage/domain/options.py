@@ -11,7 +11,7 @@ from aquifer_storage.domain.transform.zstd_codec import CODECS, DEFAULT_LEVEL, M
 
 MIB: Final = 1 << 20
 CHUNK_BYTES: Final = 768 << 10
-"""Small, as a seek waits for whole chunks; with its last batch, a chunk usually fits one 1 MiB message."""
+"""Chunks are small because a seek waits for whole ones. With its last batch, a chunk usually fits one 1 MiB message."""
 MAX_SEGMENT_BYTES: Final = (1 << 31) - 1
 """Positions inside a segment are 32-bit numbers in Kafka's indexes."""
 _MAX_CHUNK_BYTES: Final = 1 << 30
@@ -19,13 +19,7 @@ _MAX_CHUNK_BYTES: Final = 1 << 30
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicOptions:
-    """Per-topic overrides; None uses the default.
-
-    Attributes:
-        codec: compression of chunks, `none` or `zstd`.
-        zstd_level: compression level; higher is smaller and slower.
-        chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
-    """
+    """Per-topic overrides of the chunk options; None uses the default."""
 
     codec: str | None = None
     zstd_level: int | None = None
@@ -34,7 +28,7 @@ class TopicOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChunkOptions:
-    """A topic's effective chunk options; see `TopicOptions`."""
+    """A topic's effective chunk options. A chunk ends at the first batch boundary at or after `chunk_size_bytes`."""
 
     codec: str
     zstd_level: int
@@ -51,28 +45,14 @@ class ChunkOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageOptions:
-    """Sizes and limits.
+    """Sizes and limits. `settings` describes those that an operator can set.
 
     Attributes:
-        chunk_size_bytes: a chunk ends at the first batch boundary at or after it.
-        codec: compression of chunks, `none` or `zstd`.
-        zstd_level: compression level.
-        topics: overrides by topic name pattern; the first match applies.
-        cpu_threads: threads for hashing, compression and encryption; None for one per CPU.
-        part_size_bytes: size of the parts of a multipart upload.
-        single_put_max_bytes: logs up to this size are uploaded in one request.
-        parallel_parts: parts of one copy in upload at once; None: sized from the observed speed.
-        upload_budget_bytes: memory shared by all copies, for parts, chunks and indexes.
-        chunk_cache_bytes: memory of all chunks, cached or being read.
-        read_ahead_bytes: maximum read-ahead for a sequential reader; 0 disables it.
-        read_size_bytes: target size of a store request, rounded up to whole chunks.
         table_cache_chunks: chunk tables kept in memory, counted in chunks.
         manifest_bundle_max_bytes: index bundles up to this size are stored inline in the manifest.
-        manifest_cache_bytes: memory of the manifests kept, with the bundles in them.
+        manifest_cache_bytes: memory of the cached manifests, with the bundles in them.
         data_key_cache_entries: data keys kept in memory.
-        copy_timeout_s: maximum duration of a copy; swept objects are at least twice as old.
         cleanup_timeout_s: how long a failed copy tries to delete what it wrote.
-        read_timeout_s: how long one request for chunks may take, retries included.
     """
 
     chunk_size_bytes: int = CHUNK_BYTES

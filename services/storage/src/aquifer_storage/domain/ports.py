@@ -17,23 +17,18 @@ class HeldChunks(Protocol):
 
     async def get(self, key: ChunkKey) -> bytes | None:
         """The cached bytes, which may be corrupt."""
-        ...
 
     def put(self, key: ChunkKey, data: bytes) -> None:
         """Cache verified bytes, asynchronously and best effort."""
-        ...
 
     async def drop(self, key: ChunkKey) -> None:
         """Evict a chunk."""
-        ...
 
     async def forget(self, segment_id: KafkaUuid) -> None:
         """Evict all chunks of a segment."""
-        ...
 
     async def close(self) -> None:
         """Release everything. Idempotent."""
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,18 +65,15 @@ class ObjectUpload(Protocol):
 
         The data is not accessed after this returns, raises or is cancelled.
         """
-        ...
 
     async def complete(self) -> bool:
         """Assemble the parts in order and publish the object; false if it already exists.
 
         After a response was lost, false may also mean that this very call has made it.
         """
-        ...
 
     async def abort(self) -> None:
         """Discard all parts. Idempotent."""
-        ...
 
 
 class ObjectStore(Protocol):
@@ -94,7 +86,6 @@ class ObjectStore(Protocol):
 
     async def put(self, key: str, data: Buffer) -> Written:
         """Write or overwrite an object."""
-        ...
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
         """Write a new object; `Written.NOT` if it already exists.
@@ -104,7 +95,6 @@ class ObjectStore(Protocol):
         Args:
             sha256: their hex SHA-256 if known, to avoid recomputing it.
         """
-        ...
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object; `Written.NOT` if it has changed or is missing.
@@ -115,17 +105,14 @@ class ObjectStore(Protocol):
         Args:
             found: the expected current content; must be small.
         """
-        ...
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload: ...
 
     async def abort_uploads(self, key: str) -> int:
         """Abort all unfinished uploads of a key; return the count."""
-        ...
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
         """Read a range, truncated at the object's end."""
-        ...
 
     def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
@@ -135,31 +122,24 @@ class ObjectStore(Protocol):
         A range that reaches past the object's end is truncated. Closing the iterator ends the
         transfer.
         """
-        ...
 
     async def size_bytes(self, key: str) -> int | None:
         """Size of an object; None if it is missing."""
-        ...
 
     async def is_stamped(self, key: str) -> bool | None:
-        """Whether an object has the stamp that every write through this port adds; None if it does not exist."""
-        ...
+        """Whether an object has Aquifer's stamp, the user metadata that every write adds; None if the object does not exist."""
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects in order. Missing objects are ignored."""
-        ...
 
     def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
         """Objects whose keys begin with a prefix, in the order of their keys."""
-        ...
 
     async def check(self) -> None:
         """Raise if the store is unusable."""
-        ...
 
     async def close(self) -> None:
         """Release everything. Idempotent."""
-        ...
 
 
 class StoreClock(Protocol):
@@ -167,7 +147,6 @@ class StoreClock(Protocol):
 
     async def store_time_ms(self) -> int | None:
         """The store's current time; None if not reported."""
-        ...
 
 
 class PromptWriter(Protocol):
@@ -179,7 +158,6 @@ class PromptWriter(Protocol):
         `Written.NOT` may mean that the other request has written the object. That one may also take
         effect long after the call.
         """
-        ...
 
 
 @runtime_checkable
@@ -190,7 +168,6 @@ class BulkStore(Protocol):
 
     async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
         """Make one attempt, and return the keys that the store reports as gone."""
-        ...
 
 
 class Surcharge(Enum):
@@ -213,15 +190,12 @@ class TestedStore(StoreClock, Protocol):
 
     def upload_keys(self, prefix: str) -> AsyncIterator[str]:
         """Keys under a prefix that have an incomplete multipart upload, as far as the store lists them."""
-        ...
 
     async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         """What the bucket's settings, a new object and one that was just deleted reveal."""
-        ...
 
     async def refuses_damage(self, key: str) -> bool:
         """Whether the store rejects a corrupt upload; if not, the object is written."""
-        ...
 
 
 @runtime_checkable
@@ -230,7 +204,6 @@ class PagedStore(Protocol):
 
     def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
         """Like `ObjectStore.list_objects`, with a new request after every `page_objects`."""
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -251,7 +224,6 @@ class KeyRing(Protocol):
 
     async def active_key_id(self) -> str:
         """Return the id of the key that wraps new data keys."""
-        ...
 
     async def wrap(self, data_key: bytes) -> WrappedKey:
         """Wrap a data key with the active key.
@@ -260,7 +232,6 @@ class KeyRing(Protocol):
             PreconditionError: the active key cannot be used (ENCRYPTION_KEY_UNAVAILABLE).
             UnavailableError: the provider does not respond.
         """
-        ...
 
     async def unwrap(self, wrapped: WrappedKey) -> bytes:
         """Unwrap a data key.
@@ -269,12 +240,9 @@ class KeyRing(Protocol):
             PreconditionError: the key is missing or wrong (ENCRYPTION_KEY_UNAVAILABLE).
             UnavailableError: the provider does not respond.
         """
-        ...
 
     async def check(self) -> None:
         """Raise if new data keys cannot be wrapped."""
-        ...
 
     async def close(self) -> None:
         """Release everything. Idempotent."""
-        ...

@@ -86,7 +86,7 @@ class RemoteStorage(RemoteStorageManager):
             partial(segment_references, self._manifests),
             self.trash_keys.references,
         ]
-        """One for each kind of encrypted data in the store."""
+        """The listings of the keys in use, one for each kind of encrypted data in the store."""
         opened = OpenedSegments(self._manifests, self._transforms)
         parts = IndexParts(fetching, keys, encrypts=key_ring is not None)
         self._tables = ChunkTables(parts, opened, options.table_cache_chunks)
@@ -124,12 +124,12 @@ class RemoteStorage(RemoteStorageManager):
         return self._transforms.encryption
 
     async def require_identity(self) -> None:
-        """Call before changing the store; see `StoreIdentity.require`."""
+        """Raises unless the store may be changed; see `StoreIdentity.require`."""
         if self.identity is not None:
             await self.identity.require()
 
     async def require_store(self) -> None:
-        """Call before a listing that a rebuild needs; see `StoreIdentity.require_store`."""
+        """Raises unless this is the store that metadata describes. A rebuild's listings need that; see `StoreIdentity.require_store`."""
         if self.identity is not None:
             await self.identity.require_store()
 
@@ -152,7 +152,6 @@ class RemoteStorage(RemoteStorageManager):
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
-        """Copies a segment with its indexes; idempotent for one segment id."""
         await self.require_identity()
         async with self.writer.room(metadata, index_bytes(data)):
             return await self.writer.copy(metadata, data)
@@ -167,7 +166,7 @@ class RemoteStorage(RemoteStorageManager):
 
         Args:
             small_bytes: size of all parts besides the log.
-            receive: receives these.
+            receive: receives those parts.
         """
         await self.require_identity()
         async with self.writer.room(metadata, small_bytes):
@@ -195,16 +194,15 @@ class RemoteStorage(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """Whole record batches from an offset."""
-        found = self.fetch_positioned_records(
+        pieces = self.fetch_positioned_records(
             metadata,
             fetch_offset,
             max_bytes,
             min_one_batch=min_one_batch,
             next_segment=next_segment,
         )
-        async with aclosing(found):
-            async for _, data in found:
+        async with aclosing(pieces):
+            async for _, data in pieces:
                 yield data
 
     def fetch_positioned_records(
@@ -216,13 +214,7 @@ class RemoteStorage(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncGenerator[tuple[int, memoryview], None]:
-        """Whole record batches from an offset, each piece with its position in the log.
-
-        Args:
-            fetch_offset: the offset that the first batch holds.
-            min_one_batch: return the first batch even when it is larger.
-            next_segment: the following segment; read-ahead crosses into it.
-        """
+        """Like `fetch_records`, but yields each piece with its position in the log."""
         return self._reader.fetch_records(
             metadata,
             fetch_offset,
@@ -241,7 +233,7 @@ class RemoteStorage(RemoteStorageManager):
     async def delete_segment(self, metadata: RemoteLogSegmentMetadata) -> bool:
         """Deletes the segment; returns whether the store had objects of it that Aquifer wrote."""
         await self.require_identity()
-        found = await self.writer.delete(metadata)
+        was_ours = await self.writer.delete(metadata)
         self._manifests.forget(metadata)
         cached = self._tables.peek(metadata)
         self._tables.forget(metadata)
@@ -250,7 +242,7 @@ class RemoteStorage(RemoteStorageManager):
         self.chunks.forget(metadata)
         if self._held_chunks is not None:
             await self._held_chunks.forget(metadata.segment_id.id)
-        return found
+        return was_ours
 
     def warm_segment(
         self,
@@ -284,21 +276,20 @@ class RemoteStorage(RemoteStorageManager):
         return stored.stored_segment()
 
     def verify_segment(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
-        """Reads the whole segment and verifies every checksum."""
         return self._verifier.verify(metadata)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
         """Segments found by listing the store, with the data objects that each lacks."""
-        async with aclosing(self._manifests.list(prefix)) as found:
-            async for stored in found:
+        async with aclosing(self._manifests.list(prefix)) as listing:
+            async for stored in listing:
                 yield stored.stored_segment()
 
     async def list_owned_segments(
         self, prefix: str = ""
     ) -> AsyncIterator[tuple[StoredSegment, SegmentOwner | None]]:
         """Like `list_stored_segments`, with the owner that each manifest names."""
-        async with aclosing(self._manifests.list(prefix)) as found:
-            async for stored in found:
+        async with aclosing(self._manifests.list(prefix)) as listing:
+            async for stored in listing:
                 yield stored.stored_segment(), stored.manifest.owner
 
     async def close(self) -> None:

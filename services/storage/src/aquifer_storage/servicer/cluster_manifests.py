@@ -39,21 +39,18 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def ListManifests(
         self, request: pb.ListManifestsRequest, context: object
     ) -> pb.ListManifestsResponse:
-        return pb.ListManifestsResponse(
+        response = pb.ListManifestsResponse(
             manifests=[
-                pb.StoredManifest(**asdict(each)) for each in await self._manifests.stored()
+                pb.StoredManifest(**asdict(manifest)) for manifest in await self._manifests.stored()
             ],
-            owned_cluster_ids=await self._manifests.owners.cluster_ids()
-            if request.with_owners
-            else (),
             read_only=self._takeover.read_only,
-            journal_cluster_ids=await self._mirrors.cluster_ids()
-            if request.with_owners and self._mirrors
-            else (),
-            hand_over_cluster_ids=await self._manifests.hand_overs.cluster_ids()
-            if request.with_owners
-            else (),
         )
+        if request.with_owners:
+            response.owned_cluster_ids.extend(await self._manifests.owners.cluster_ids())
+            if self._mirrors:
+                response.journal_cluster_ids.extend(await self._mirrors.cluster_ids())
+            response.hand_over_cluster_ids.extend(await self._manifests.hand_overs.cluster_ids())
+        return response
 
     async def GetManifest(
         self, request: pb.GetManifestRequest, context: object
@@ -64,14 +61,12 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     async def AwaitClusterStopped(
         self, request: pb.AwaitClusterStoppedRequest, context: object
     ) -> pb.AwaitClusterStoppedResponse:
-        """Waits for proof that a cluster is not running."""
         version = await self._takeover.await_stopped(request.cluster_id)
         return pb.AwaitClusterStoppedResponse(owner_version=version)
 
     async def ClaimCluster(
         self, request: pb.ClaimClusterRequest, context: object
     ) -> pb.ClaimClusterResponse:
-        """Records a cluster's new owner."""
         await self._takeover.claim(request.cluster_id, request.version)
         return pb.ClaimClusterResponse()
 

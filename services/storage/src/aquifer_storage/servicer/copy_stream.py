@@ -100,10 +100,10 @@ class CopyStream:
             )
 
     async def _part(self, part: pb.SegmentPart.ValueType, size_bytes: int) -> bytes:
-        self._position, found = 0, []
+        self._position, pieces = 0, []
         while self._position < size_bytes:
-            found.append(await self._data(part, size_bytes))
-        return b"".join(found)
+            pieces.append(await self._data(part, size_bytes))
+        return b"".join(pieces)
 
     async def _data(self, part: pb.SegmentPart.ValueType, size_bytes: int) -> bytes | memoryview:
         """Return the next bytes of a part."""

@@ -35,8 +35,8 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
         self, request: pb.ListMirrorObjectsRequest, context: object
     ) -> AsyncIterator[pb.ListMirrorObjectsResponse]:
         page = pb.ListMirrorObjectsResponse()
-        async for each in self._mirrors.objects(request.cluster_id):
-            page.names.append(mirror_object_to_pb(each))
+        async for name in self._mirrors.objects(request.cluster_id):
+            page.names.append(mirror_object_to_pb(name))
             if len(page.names) == PAGE_SIZE:
                 yield page
                 page = pb.ListMirrorObjectsResponse()
@@ -51,7 +51,7 @@ class JournalMirrorServicer(JournalMirrorServiceServicer):
     async def DeleteMirrorObjects(
         self, request: pb.DeleteMirrorObjectsRequest, context: object
     ) -> pb.DeleteMirrorObjectsResponse:
-        names = [mirror_object_from_pb(each) for each in request.names]
+        names = [mirror_object_from_pb(name) for name in request.names]
         failed = await self._mirrors.delete(request.cluster_id, names)
         return pb.DeleteMirrorObjectsResponse(
             failures=(

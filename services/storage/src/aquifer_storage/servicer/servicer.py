@@ -59,18 +59,17 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def FetchLogSegment(
         self, request: pb.FetchLogSegmentRequest, context: Context
     ) -> AsyncIterator[pb.FetchLogSegmentResponse]:
-        """Reads a range of positions."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
-        at = request.start_position
-        found = self._storage.fetch_log_segment(
-            metadata, at, end, may_continue=request.may_continue
+        position = request.start_position
+        chunks = self._storage.fetch_log_segment(
+            metadata, position, end, may_continue=request.may_continue
         )
-        async with aclosing(found):
-            async for data in found:
-                for piece in encoded_pieces(pb.FetchLogSegmentResponse, at, data):
+        async with aclosing(chunks):
+            async for data in chunks:
+                for piece in encoded_pieces(pb.FetchLogSegmentResponse, position, data):
                     yield piece
-                at += len(data)
+                position += len(data)
 
     async def FetchRecords(
         self, request: pb.FetchRecordsRequest, context: Context
@@ -88,8 +87,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
                 min_one_batch=request.min_one_batch,
                 next_segment=following,
             )
-        ) as found:
-            async for start, data in found:
+        ) as pieces:
+            async for start, data in pieces:
                 for piece in encoded_pieces(pb.FetchRecordsResponse, start, data):
                     yield piece
 
@@ -112,7 +111,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def DescribeSegment(
         self, request: pb.DescribeSegmentRequest, context: Context
     ) -> pb.DescribeSegmentResponse:
-        """Describe a segment from its manifest."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         stored = await self._storage.describe_segment(metadata)
         return pb.DescribeSegmentResponse(segment=convert.stored_segment_to_pb(stored))
@@ -127,7 +125,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def ListStoredSegments(
         self, request: pb.ListStoredSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListStoredSegmentsResponse]:
-        """Lists the segments of the store."""
         async for stored, owner in self._storage.list_owned_segments(request.prefix):
             yield pb.ListStoredSegmentsResponse(
                 segment=convert.stored_segment_to_pb(stored),
@@ -138,7 +135,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def RewrapSegment(
         self, request: pb.RewrapSegmentRequest, context: Context
     ) -> pb.RewrapSegmentResponse:
-        """Wraps a segment's data key again."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         done = await self._storage.rewrap_segment(metadata)
         return pb.RewrapSegmentResponse(
@@ -150,7 +146,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def WarmSegment(
         self, request: pb.WarmSegmentRequest, context: Context
     ) -> AsyncIterator[pb.WarmSegmentResponse]:
-        """Loads chunks ahead of their readers."""
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
         warming = self._storage.warm_segment(metadata, request.start_position, end)
@@ -173,15 +168,14 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.ListKeyReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
         async with aclosing(self._storage.key_references()) as references:
-            async for each in references:
+            async for reference in references:
                 yield pb.ListKeyReferencesResponse(
-                    key_id=each.key_id, kind=each.kind, object_key=each.object_key
+                    key_id=reference.key_id, kind=reference.kind, object_key=reference.object_key
                 )
 
     async def GetCapabilities(
         self, request: pb.GetCapabilitiesRequest, context: Context
     ) -> pb.GetCapabilitiesResponse:
-        """Return the service's capabilities and settings."""
         identity = self._storage.identity
         return pb.GetCapabilitiesResponse(
             max_message_data_bytes=MAX_DATA_BYTES,

@@ -44,8 +44,8 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         if request.topic:
             check_topic_name(request.topic)
         page = pb.ListTrashResponse()
-        async for each in totals_of(self._entries, request.topic):
-            page.entries.append(_totals_to_pb(each))
+        async for totals in totals_of(self._entries, request.topic):
+            page.entries.append(_totals_to_pb(totals))
             if len(page.entries) == _PAGE:
                 yield page
                 page = pb.ListTrashResponse()
@@ -71,11 +71,11 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             async for page in pages:
                 yield pb.RestoreSegmentsResponse(
                     segments=(
-                        convert.stored_segment_to_pb(each)
-                        for each in page
-                        if not isinstance(each, str)
+                        convert.stored_segment_to_pb(result)
+                        for result in page
+                        if not isinstance(result, str)
                     ),
-                    failures=(each for each in page if isinstance(each, str)),
+                    failures=(result for result in page if isinstance(result, str)),
                 )
 
     async def EmptyTrash(
@@ -90,10 +90,10 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             )
         await self._require_identity()
         segments, stored_bytes = await self._purge.erase(
-            each
-            async for each in self._entries.of_topic(request.topic, topic_id)
-            if request.cluster_digest in ("", each.cluster_digest)
-            and each.deleted_ms <= request.deleted_until_ms
+            entry
+            async for entry in self._entries.of_topic(request.topic, topic_id)
+            if request.cluster_digest in ("", entry.cluster_digest)
+            and entry.deleted_ms <= request.deleted_until_ms
         )
         return pb.EmptyTrashResponse(segments=segments, stored_bytes=stored_bytes)
 
@@ -105,5 +105,5 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
 
 
 def _totals_to_pb(totals: TrashedSegments) -> pb.TrashedSegments:
-    values = {each.name: getattr(totals, each.name) for each in fields(totals)}
+    values = {field.name: getattr(totals, field.name) for field in fields(totals)}
     return pb.TrashedSegments(**values | {"partition": convert.tip_to_pb(totals.partition)})

@@ -104,7 +104,7 @@ class WalStorageServicer(WalStorageServiceServicer):
         address = _address(request.cluster_id, request.name)
         footer, corrupt = await self._files.describe(address, verify=request.verify)
         return pb.DescribeWalFileResponse(
-            partitions=[tip_to_pb(each.partition) for each in footer.sections],
+            partitions=[tip_to_pb(section.partition) for section in footer.sections],
             corrupt=map(tip_to_pb, corrupt),
         )
 

@@ -43,7 +43,7 @@ _MAX_SINGLE_PUT_BYTES: Final = 5000 << 20
 
 
 class AzureClient(CloudClient):
-    """Objects are block blobs, and parts their uncommitted blocks.
+    """A client of one container. Objects are block blobs, and parts are their uncommitted blocks.
 
     Raises:
         InvalidConfigurationError: the connection string or the identity's variables are invalid.
@@ -87,15 +87,15 @@ class AzureClient(CloudClient):
 
     def join(self, key: str, part_keys: Sequence[str]) -> None:
         self._library.get_blob_client(key).commit_block_list(
-            [BlobBlock(_block_id(each)) for each in part_keys],
+            [BlobBlock(_block_id(part_key)) for part_key in part_keys],
             metadata=STAMP,
             match_condition=MatchConditions.IfMissing,
         )
 
     def head(self, key: str) -> ObjectHead:
-        found = self._library.get_blob_client(key).get_blob_properties()
-        is_stamped = STAMP.items() <= (found.metadata or {}).items()
-        return ObjectHead(size_bytes=found.size, is_stamped=is_stamped)
+        blob = self._library.get_blob_client(key).get_blob_properties()
+        is_stamped = STAMP.items() <= (blob.metadata or {}).items()
+        return ObjectHead(size_bytes=blob.size, is_stamped=is_stamped)
 
     def remove(self, key: str) -> None:
         """Fails for a blob with snapshots, which are not ours to delete."""
@@ -195,7 +195,7 @@ class AzureClient(CloudClient):
 
 
 def _block_id(part_key: str) -> str:
-    """All ids of a blob must have one length, of at most 64 bytes."""
+    """Derives a block's id. All ids of a blob must have one length, of at most 64 bytes."""
     return hashlib.sha256(part_key.encode()).hexdigest()[:48]
 
 

@@ -14,7 +14,7 @@ _GEO_REDUNDANT: Final = ("GRS", "GZRS")
 def azure_surcharges(
     account: BlobServiceClient, container: ContainerClient, kept_key: str, deleted_key: str
 ) -> Surcharges:
-    """The roles for blobs may not read every setting, so the two blobs are asked as well."""
+    """Finds the costly settings. A role for blobs may not read all of them, so the two test blobs are examined as well."""
     return {
         **_of_account(container),
         **_of_container(container),
@@ -27,7 +27,9 @@ def _of_account(container: ContainerClient) -> Surcharges:
     servers = []
     try:
         account = container.get_account_information(
-            raw_response_hook=lambda it: servers.append(it.http_response.headers.get("Server", ""))
+            raw_response_hook=lambda call: servers.append(
+                call.http_response.headers.get("Server", "")
+            )
         )
     except HttpResponseError:
         return dict.fromkeys((Surcharge.REPLICATION, Surcharge.FOLDERS))
@@ -52,7 +54,7 @@ def _of_container(container: ContainerClient) -> Surcharges:
 
 
 def _soft_delete(account: BlobServiceClient, container: ContainerClient, key: str) -> Surcharges:
-    if any(each.deleted for each in container.list_blobs(key, include=["deleted"])):
+    if any(blob.deleted for blob in container.list_blobs(key, include=["deleted"])):
         return {Surcharge.SOFT_DELETE: "soft delete keeps deleted blobs"}
     try:
         policy = account.get_service_properties()["delete_retention_policy"]

@@ -1,4 +1,4 @@
-"""What the store needs from a cloud's library."""
+"""The blocking client that `CloudObjectStore` needs from a cloud's library."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
@@ -155,7 +155,7 @@ class CloudClient(ABC):
         self.time_ms()
 
     def time_ms(self) -> int | None:
-        """Time at the store by the Date of a response, taken for the middle of that second.
+        """The store's time, from the Date header of a response plus half a second, since the header is rounded down.
 
         Reading a missing object needs no permission on the bucket itself, and costs less than a listing.
         """

@@ -51,7 +51,7 @@ _COMPOSED_AT_ONCE: Final = 32
 
 
 class GcsClient(CloudClient):
-    """Parts are objects of their own, which `join` composes.
+    """A client of one bucket. Parts are objects of their own, which `join` composes.
 
     Raises:
         InvalidConfigurationError: there are no usable credentials.
@@ -91,7 +91,7 @@ class GcsClient(CloudClient):
         self, key: str, data: Buffer, *, instead_of: str | None = None, summed: bytes | None = None
     ) -> None:
         blob, checksum = self._new_blob(key), _crc32c(data if summed is None else summed)
-        # Declared, so that the store verifies it. The library's own check would delete the object afterwards.
+        # The store verifies a declared checksum. The library's own check would delete the object afterwards.
         blob.crc32c = checksum
         blob.upload_from_file(
             io.BytesIO(bytes(data)),
@@ -104,7 +104,7 @@ class GcsClient(CloudClient):
             _confirm(key, blob.crc32c, checksum)
 
     def put_part(self, key: str, part_key: str, data: Buffer) -> None:
-        """One request. The library would copy the part, and open a session for it first."""
+        """Sends the part in one request. The library would copy it, and open a session for it first."""
         checksum = _crc32c(data)
         response = self._session.post(
             f"{self._endpoint}/upload/storage/v1{self._bucket.path}/o",
@@ -175,9 +175,9 @@ class GcsClient(CloudClient):
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
         """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""
         what = f"{operation} of {key or 'the bucket'}"
-        found = _translated(error, what)
-        if not isinstance(found, MissingBucketError) or operation == "list_objects":
-            return found
+        converted = _translated(error, what)
+        if not isinstance(converted, MissingBucketError) or operation == "list_objects":
+            return converted
         try:
             self.list_page(self._probe_key, None, 1)
         except Exception as other:
@@ -209,7 +209,7 @@ class GcsClient(CloudClient):
         return blob
 
     def _compose(self, key: str, source_keys: Sequence[str], generation: int | None) -> str:
-        sources = [self._bucket.blob(each) for each in source_keys]
+        sources = [self._bucket.blob(source_key) for source_key in source_keys]
         self._new_blob(key).compose(sources, if_generation_match=generation, **self._once)
         return key
 
@@ -233,7 +233,7 @@ def _credentials(options: GcsOptions) -> Any:
 
 
 def _file_credentials(path: Path) -> Any:
-    """The error never quotes the file."""
+    """Reads a credentials file. Errors never quote its content."""
     try:
         info = json.loads(path.read_bytes())
         if info["type"] == "external_account":

@@ -15,7 +15,7 @@ _REPLICATED: Final = frozenset({"dual-region", "multi-region"})
 def gcs_surcharges(
     bucket: Bucket, kept_key: str, deleted_key: str, once: Mapping[str, Any]
 ) -> Surcharges:
-    """The roles for objects may not read the bucket's settings, so the two objects are asked as well.
+    """Finds the costly settings. A role for objects may not read the bucket's, so the two test objects are examined as well.
 
     Args:
         once: the library's options for a single attempt.
@@ -69,6 +69,6 @@ def _of_deleted(bucket: Bucket, key: str, once: Mapping[str, Any]) -> Surcharges
         listed = list(bucket.client.list_blobs(bucket, prefix=key, soft_deleted=True, **once))
     except ClientError:  # as for a bucket without soft delete
         return found
-    if any(each.soft_delete_time for each in listed):
+    if any(blob.soft_delete_time for blob in listed):
         found[Surcharge.SOFT_DELETE] = "soft delete keeps deleted objects"
     return found

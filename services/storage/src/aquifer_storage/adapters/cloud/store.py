@@ -68,10 +68,10 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         try:
-            there, version = await self.request(
+            current, version = await self.request(
                 "get_object", key, lambda client: client.get_with_version(key)
             )
-            return await self._write(key, data, version) if there == found else Written.NOT
+            return await self._write(key, data, version) if current == found else Written.NOT
         except (PreconditionFailedByStoreError, RemoteResourceNotFoundError):
             return Written.NOT
 
@@ -99,8 +99,8 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
         token: str | None = None
         while True:
             page = await self._page(prefix, token, page_objects)
-            for found in page.objects:
-                yield found
+            for info in page.objects:
+                yield info
             if not (token := page.next_token):
                 return
 

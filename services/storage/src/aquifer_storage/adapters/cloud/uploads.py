@@ -35,7 +35,6 @@ class CloudRequests(ObjectStore, Protocol):
         self, operation: str, key: str, call: Callable[[CloudClient], _T], sent_bytes: int = 0
     ) -> _T:
         """Make a request, with retries until the timeout."""
-        ...
 
 
 class CloudUpload:
@@ -55,7 +54,7 @@ class CloudUpload:
             lambda client: client.put_part(self._key, part_key, data),
             len(data),
         )
-        # After the write, so that either this call or the abort sees the part.
+        # The marker is checked after the write, so that either this call or the abort sees the part.
         if not await self._is_open():
             await self._store.delete([part_key])
             raise self._gone()
@@ -73,7 +72,7 @@ class CloudUpload:
 
     async def abort(self) -> None:
         await self._store.delete([self._folder + _MARKER])
-        keys = [found.key async for found in self._store.list_objects(self._folder)]
+        keys = [info.key async for info in self._store.list_objects(self._folder)]
         await _delete_together(self._store, keys)
 
     async def _join(self) -> bool:
@@ -112,18 +111,18 @@ class CloudUploads:
     async def abort(self, key: str) -> int:
         """Abort all unfinished uploads of a key; return the count."""
         listed = self._store.list_objects(self._folder_of(key))
-        folders = {found.key.rpartition("/")[0] + "/" async for found in listed}
+        folders = {info.key.rpartition("/")[0] + "/" async for info in listed}
         for folder in folders:
             await CloudUpload(self._store, key, folder).abort()
         return len(folders)
 
     async def keys(self, prefix: str) -> AsyncIterator[str]:
         """Keys under a prefix that have an open upload."""
-        async for found in self._store.list_objects(self._root):
+        async for info in self._store.list_objects(self._root):
             key = None
-            if found.key.endswith(f"/{_MARKER}"):
+            if info.key.endswith(f"/{_MARKER}"):
                 with suppress(RemoteResourceNotFoundError):  # it has just ended
-                    key = (await self._store.get(found.key)).decode(errors="replace")
+                    key = (await self._store.get(info.key)).decode(errors="replace")
             if key is not None and key.startswith(prefix):
                 yield key
 

@@ -27,7 +27,7 @@ _MAX_WAITING_PUTS: Final = 16
 _MAX_TOUCHED: Final = 1000
 _OLD_PART_S: Final = 3600.0
 _TIMEOUT_S: Final = 10.0
-_REST_S: Final = 30.0
+_BYPASS_S: Final = 30.0
 
 
 class DiskCache:
@@ -53,12 +53,12 @@ class DiskCache:
         self._touched: dict[str, int] = {}
         self._waiting_puts = 0
         self._timeout_s = timeout_s
-        self._rests_until_s = 0.0
+        self._bypassed_until_s = 0.0
         self._writer.submit(self._guarded, self._open)
 
     async def get(self, key: ChunkKey) -> bytes | None:
         """The bytes of an entry; None if it is missing or unreadable."""
-        if time.monotonic() < self._rests_until_s:
+        if time.monotonic() < self._bypassed_until_s:
             return None
         name = _name(key)
         data = await self._run(self._readers, lambda: self._read(name))
@@ -78,7 +78,6 @@ class DiskCache:
         await self._run(self._writer, lambda: self._guarded(lambda: self._remove_one(_name(key))))
 
     async def forget(self, segment_id: KafkaUuid) -> None:
-        """Remove the entries of a segment."""
         prefix = segment_id.raw.hex()
         await self._run(self._writer, lambda: self._guarded(lambda: self._remove_all(prefix)))
 
@@ -97,7 +96,7 @@ class DiskCache:
             return running.result()
         if pool is self._readers:
             running.cancel()
-            self._rests_until_s = time.monotonic() + _REST_S
+            self._bypassed_until_s = time.monotonic() + _BYPASS_S
         logger.warning("disk_cache_does_not_answer", folder=str(self._chunks))
         return None
 
@@ -142,7 +141,7 @@ class DiskCache:
         self._flush_touched()
         if len(data) > self._capacity_bytes:
             return
-        with self._index.alone():
+        with self._index.transaction():
             self._make_room(len(data))
             self._index.add(name, len(data), time.time_ns())
         part = self._chunks / f"{name}.{os.getpid()}.part"
@@ -150,11 +149,11 @@ class DiskCache:
         try:
             target.parent.mkdir(exist_ok=True)
             part.write_bytes(data)
-            with self._index.alone():
+            with self._index.transaction():
                 if self._index.holds(name):  # else another process has evicted it already
                     part.replace(target)
         except OSError:
-            with self._index.alone():
+            with self._index.transaction():
                 if not target.exists():  # a missing file must not count toward the capacity
                     self._index.remove(name)
             raise
@@ -173,11 +172,11 @@ class DiskCache:
         self._index.remove(name)
 
     def _remove_one(self, name: str) -> None:
-        with self._index.alone():
+        with self._index.transaction():
             self._remove(name)
 
     def _remove_all(self, prefix: str) -> None:
-        with self._index.alone():
+        with self._index.transaction():
             for name in self._index.names_of(prefix):
                 self._remove(name)
 

@@ -67,7 +67,7 @@ class DiskCacheIndex:
             self._connect()
 
     @contextmanager
-    def alone(self) -> Iterator[None]:
+    def transaction(self) -> Iterator[None]:
         """An exclusive transaction that also guards the cached files against other processes."""
         connection = self.open()
         connection.execute("BEGIN IMMEDIATE")
@@ -90,7 +90,7 @@ class DiskCacheIndex:
 
     def touch(self, used_ns: Mapping[str, int]) -> None:
         """Record access times."""
-        with self.alone():
+        with self.transaction():
             self.open().executemany(
                 "UPDATE entry SET used_ns = ? WHERE name = ?",
                 [(used, name) for name, used in used_ns.items()],
@@ -140,7 +140,7 @@ class DiskCacheIndex:
             connection.execute("PRAGMA journal_mode = WAL")
             connection.execute("PRAGMA synchronous = OFF")
             self._file = self._path.stat().st_ino
-            with self.alone():
+            with self.transaction():
                 self._make(connection)
         except BaseException:
             self.close()

@@ -37,7 +37,7 @@ class _FileStates:
     files: tuple[Path, ...] = ()
     seen: _Fingerprint = ()
 
-    def at(self, *files: Path) -> None:
+    def watch(self, *files: Path) -> None:
         """Stat files before reading them, so that a concurrent change is seen next time."""
         self.files += files
         self.seen += _fingerprint(files)
@@ -56,16 +56,14 @@ class FileKeyRing:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._loaded: _Loaded | None = None
-        self._look = _FileStates()
+        self._states = _FileStates()
         self._last_error = ""
         self._lock = asyncio.Lock()
 
     async def active_key_id(self) -> str:
-        """Return the id of the key that wraps new data keys."""
         return (await self._ring()).active
 
     async def wrap(self, data_key: bytes) -> WrappedKey:
-        """Wrap a data key with the active key."""
         ring = await self._ring()
         key = ring.keys[ring.active]
         data = await asyncio.to_thread(key.wrap, data_key)
@@ -112,7 +110,7 @@ class FileKeyRing:
             loaded = self._loaded
             if loaded is None:
                 loaded = self._loaded = await self._load()
-            elif await asyncio.to_thread(_fingerprint, self._look.files) != self._look.seen:
+            elif await asyncio.to_thread(_fingerprint, self._states.files) != self._states.seen:
                 loaded = self._loaded = await self._reload(loaded)
             return loaded
 
@@ -126,35 +124,35 @@ class FileKeyRing:
             return loaded
 
     async def _load(self) -> _Loaded:
-        look = _FileStates()
+        states = _FileStates()
         try:
-            loaded = await asyncio.to_thread(self._read_files, look)
+            loaded = await asyncio.to_thread(self._read_files, states)
         except InvalidConfigurationError:
-            self._look = look
+            self._states = states
             raise
-        self._look = look
+        self._states = states
         self._last_error = ""
         logger.info("key_ring_read", active=loaded.active, keys=sorted(loaded.keys))
         return loaded
 
-    def _read_files(self, look: _FileStates) -> _Loaded:
-        look.at(self._path)
-        active, names = _parse(self._read(self._path, look, str(self._path)), self._path)
+    def _read_files(self, states: _FileStates) -> _Loaded:
+        states.watch(self._path)
+        active, names = _parse(self._read(self._path, states, str(self._path)), self._path)
         files = {key_id: self._path.parent / name for key_id, name in names.items()}
-        look.at(*files.values())
+        states.watch(*files.values())
         keys = {
             key_id: parse_wrapping_key(
-                self._read(file, look, names[key_id]), f"key {key_id!r} in {file}"
+                self._read(file, states, names[key_id]), f"key {key_id!r} in {file}"
             )
             for key_id, file in files.items()
         }
         return _Loaded(active=active, keys=keys)
 
-    def _read(self, path: Path, look: _FileStates, given: str) -> bytes:
+    def _read(self, path: Path, states: _FileStates, given: str) -> bytes:
         try:
             return path.read_bytes()
         except OSError as error:
-            look.seen = _UNREAD
+            states.seen = _UNREAD
             if quotable(given) != given:
                 raise InvalidConfigurationError(
                     f"key ring {quotable(str(self._path))}: a file cannot be read, and its name looks like a key; give the name of a file that holds the key"
@@ -184,12 +182,12 @@ def _parse(content: bytes, path: Path) -> tuple[str, dict[str, str]]:
 
 
 def _fingerprint(files: tuple[Path, ...]) -> _Fingerprint:
-    found = []
+    states = []
     for file in files:
         try:
             stat = file.stat()
         except OSError:
             continue
         # Include ctime, so that corrected permissions are detected.
-        found.append((str(file), stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino))
-    return tuple(found)
+        states.append((str(file), stat.st_mtime_ns, stat.st_ctime_ns, stat.st_size, stat.st_ino))
+    return tuple(states)

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key, l
 
 _PEM: Final = b"-----BEGIN "
 _PRIVATE: Final = b"PRIVATE KEY-----"
-_LEAST_RSA_BITS: Final = 2048
+_MIN_RSA_BITS: Final = 2048
 _AES_BYTES: Final = 32
 
 
@@ -45,11 +45,9 @@ class RsaWrappingKey(WrappingKey):
         self._public = key.public_key() if isinstance(key, RSAPrivateKey) else key
 
     def wrap(self, data_key: bytes) -> bytes:
-        """Encrypt with the public key."""
         return self._public.encrypt(data_key, _oaep())
 
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        """Decrypt with the private key."""
         if self._private is None:
             return None
         try:
@@ -59,7 +57,7 @@ class RsaWrappingKey(WrappingKey):
 
 
 class AesWrappingKey(WrappingKey):
-    """AES-256 key wrap (RFC 3394)."""
+    """AES-256 key wrap (RFC 3394), which is authenticated and needs no nonce."""
 
     algorithm = "aes-256-kw"
 
@@ -67,11 +65,9 @@ class AesWrappingKey(WrappingKey):
         self._key = key
 
     def wrap(self, data_key: bytes) -> bytes:
-        """Wrap; needs no nonce."""
         return aes_key_wrap(self._key, data_key)
 
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        """Unwrap; the wrapping is authenticated."""
         try:
             return aes_key_unwrap(self._key, wrapped)
         except (InvalidUnwrap, ValueError):
@@ -107,9 +103,9 @@ def _parse_pem(content: bytes, where: str) -> RSAPublicKey | RSAPrivateKey:
         raise InvalidConfigurationError(
             f"{where} is not a readable PEM key; keys with a passphrase are not supported"
         ) from error
-    if not isinstance(key, RSAPublicKey | RSAPrivateKey) or key.key_size < _LEAST_RSA_BITS:
+    if not isinstance(key, RSAPublicKey | RSAPrivateKey) or key.key_size < _MIN_RSA_BITS:
         raise InvalidConfigurationError(
-            f"{where} is not an RSA key of at least {_LEAST_RSA_BITS} bits"
+            f"{where} is not an RSA key of at least {_MIN_RSA_BITS} bits"
         )
     return key
 

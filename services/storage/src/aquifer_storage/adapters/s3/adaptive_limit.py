@@ -43,10 +43,10 @@ metrics.get_meter("aquifer_storage").create_observable_gauge(
 
 
 class AdaptiveLimit:
-    """Requests of one kind of operation that may be in progress at once.
+    """Limits the concurrent requests of one kind of operation.
 
     A rejection (503, 429, no response) halves the limit, once for all requests that were in progress
-    together; successes raise it by one per round. Below one, a single request goes at a time, and after a
+    together; successes raise it by one per full set of requests. Below one, a single request goes at a time, and after a
     rejection the next one waits `0.1 s / limit`: a store that refuses everything is asked less than once a
     second, and is found again when it recovers.
 
@@ -57,12 +57,12 @@ class AdaptiveLimit:
     """
 
     def __init__(
-        self, store: str, operation: str, *, most: int, stall_timeout_s: float, clock: Clock
+        self, store: str, operation: str, *, max_requests: int, stall_timeout_s: float, clock: Clock
     ) -> None:
         self.store = store
         self.operation = operation
-        self.value = float(most)
-        self._most = most
+        self.value = float(max_requests)
+        self._max_requests = max_requests
         self._stall_timeout_s = stall_timeout_s
         self._clock = clock
         self._in_use = 0
@@ -150,7 +150,7 @@ class AdaptiveLimit:
         self._rejected_key, self._is_rejecting_all = None, False
         self._succeeded_s = self._clock.monotonic_s()
         more = self.value * 2 if self.value < 1 else self.value + 1 / self.value
-        self.value = min(float(self._most), more)
+        self.value = min(float(self._max_requests), more)
         self._release()
 
     def _refused(self, began_s: float, error: AquiferError) -> None:

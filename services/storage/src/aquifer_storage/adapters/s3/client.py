@@ -41,27 +41,12 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Options:
-    """Connection options of a bucket.
+    """Connection options of a bucket. `settings.S3Settings` describes those that are not listed here.
 
     Attributes:
-        endpoint: host:port. An https:// prefix or `secure` enables TLS.
         region: of the bucket, unless an AWS endpoint names one; None: `default_region`.
         connections: number of connections and threads; further requests wait.
-        hedge_ratio: maximum fraction of GETs that are hedged.
-        connect_timeout_s: connection timeout.
-        read_timeout_s: inactivity timeout of a request; an upload must send 256 KiB within it.
-        retry_timeout_s: how long a request is retried, counted from its first attempt.
-        create_bucket: create the bucket when it is missing.
-        ca_file: PEM CAs to trust, reloaded on change; None uses certifi's.
-        ca_reload_interval_s: minimum interval between checks of that file.
-        credentials_file: AWS shared credentials file, reloaded on change; None uses the given keys.
-        profile: section of that file.
-        virtual_host_style: put the bucket in the host name; None uses path style, except on AWS.
-        sign_payloads: signatures cover the SHA-256 of what is written, if there is no TLS; else only its CRC-32C.
-        credentials_provider: `static` for the keys or the file, else a source of `aws_credentials`.
-        credentials_endpoint: URL of that source.
-        sse: server-side encryption: `none`, `s3` or `kms`.
-        sse_kms_key_id: key for `kms`; None: the store's default.
+        ca_reload_interval_s: minimum interval between checks of `ca_file`.
         key_prefix: the part of the bucket to which a policy may restrict the credentials.
         marks_split_keys: record in the bucket that its long keys are split.
     """
@@ -200,7 +185,7 @@ class S3Client(CheckedWrites):
             if error.code != "AccessDenied" or not self._key_prefix:
                 raise
             listed = self.list_objects(self.bucket, prefix=stored_key, recursive=True)
-            if all(each.object_name != stored_key for each in listed):
+            if all(info.object_name != stored_key for info in listed):
                 raise error.copy("NoSuchKey", "the key is not listed") from error
         return request(stored_key)  # it may have been written since
 
@@ -209,18 +194,18 @@ class S3Client(CheckedWrites):
 
     def upload_ids(self, key: str) -> list[str]:
         """Ids of the unfinished uploads of a key."""
-        found = self.list_uploads(key, "", PAGE_OBJECTS)
+        page = self.list_uploads(key, "", PAGE_OBJECTS)
         return [
             str(upload.upload_id)
-            for upload in found.uploads
+            for upload in page.uploads
             if upload.object_name == self.stored_key(key)
         ]
 
     def uploads_page(self, prefix: str, after_key: str) -> UploadsPage:
         """List up to one page of unfinished uploads after those of a key."""
-        found = self.list_uploads(prefix, after_key, PAGE_OBJECTS)
-        keys = [join_key(str(upload.object_name)) for upload in found.uploads]
-        return UploadsPage(keys=keys, is_truncated=found.is_truncated)
+        page = self.list_uploads(prefix, after_key, PAGE_OBJECTS)
+        keys = [join_key(str(upload.object_name)) for upload in page.uploads]
+        return UploadsPage(keys=keys, is_truncated=page.is_truncated)
 
     def get(self, key: str, position: int, length_bytes: int | None, timer: ResponseTimer) -> bytes:
         """Read a range; empty if it starts past the end."""
@@ -291,13 +276,13 @@ class S3Client(CheckedWrites):
         self, prefix: str, start_after: str, page_objects: int = PAGE_OBJECTS
     ) -> list[Object]:
         """List up to one page of objects after a key."""
-        found: Iterator[Object] = self.list_objects(
+        objects: Iterator[Object] = self.list_objects(
             self.bucket,
             prefix=self.stored_key(prefix),
             recursive=True,
             start_after=self.stored_key(start_after) or None,
         )
-        return list(islice(found, page_objects))
+        return list(islice(objects, page_objects))
 
     def ensure_bucket(self, *, create: bool) -> bool:
         """Whether the bucket exists, after creating it if needed and its region is certain."""
@@ -318,7 +303,7 @@ class S3Client(CheckedWrites):
         return create
 
     def time_ms(self) -> int | None:
-        """Time at the store by the Date of a response, taken for the middle of that second."""
+        """The store's time, from the Date header of a response plus half a second, since the header is rounded down."""
         date = self._probe().headers.get("date")
         if date is None:
             return None
@@ -391,8 +376,10 @@ def unasked(
     if encoding not in ("", "identity", "aws-chunked"):
         return f"a body encoded with {encoding}"
     if response.status == 206:
-        found = response.headers.get("content-range", "")
-        return None if found.startswith(f"bytes {position}-") else f"range {found!r}"
+        content_range = response.headers.get("content-range", "")
+        return (
+            None if content_range.startswith(f"bytes {position}-") else f"range {content_range!r}"
+        )
     is_whole = length_bytes is None or (response.length_remaining or 0) <= length_bytes
     return None if position == 0 and is_whole else f"the whole object with {response.status}"
 

@@ -75,7 +75,7 @@ class BucketRequests(Minio):
     def delete_objects(self, names: Iterable[str]) -> list[str]:
         """Delete objects by their names in the bucket; returns those that the response lists as deleted."""
         result = self._delete_objects(self.bucket, [DeleteObject(name) for name in names])
-        return [each.name for each in result.object_list]
+        return [deleted.name for deleted in result.object_list]
 
     def list_uploads(self, prefix: str, after_key: str, limit: int) -> ListMultipartUploadsResult:
         """List one page of incomplete multipart uploads."""

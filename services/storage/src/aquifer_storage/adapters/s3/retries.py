@@ -33,24 +33,24 @@ class Retries:
         self._timeout_s = timeout_s
         self._clock = clock
         self._end_s: float | None = None
-        self._was_resigned = False
+        self._tried_new_credentials = False
         self.attempt = 1
 
     async def pause(
-        self, error: RemoteStorageUnavailableError, *, is_resigned: bool = False
+        self, error: RemoteStorageUnavailableError, *, has_new_credentials: bool = False
     ) -> None:
         """Wait before the next attempt.
 
         Args:
             error: the last attempt's error.
-            is_resigned: the credentials changed during the attempt, so even a rejection is retried
+            has_new_credentials: the credentials changed during the attempt, so even a rejection is retried
                 once.
 
         Raises:
             RemoteStorageUnavailableError: the given error, if no retry follows.
         """
-        if is_resigned and not self._was_resigned:
-            self._was_resigned = True
+        if has_new_credentials and not self._tried_new_credentials:
+            self._tried_new_credentials = True
             self.attempt += 1
             return
         now_s = self._clock.monotonic_s()
@@ -66,10 +66,12 @@ class Retries:
 class RequestLimits:
     """The limits of a store, one for each kind of operation: get, put, delete, list, and the requests of store checks."""
 
-    def __init__(self, store: str, *, most: int, stall_timeout_s: float, clock: Clock) -> None:
+    def __init__(
+        self, store: str, *, max_requests: int, stall_timeout_s: float, clock: Clock
+    ) -> None:
         self._limits = {
             kind: AdaptiveLimit(
-                store, kind, most=most, stall_timeout_s=stall_timeout_s, clock=clock
+                store, kind, max_requests=max_requests, stall_timeout_s=stall_timeout_s, clock=clock
             )
             for kind in _KINDS
         }

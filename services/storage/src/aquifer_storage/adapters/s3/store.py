@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 
 
 class S3ObjectStore(HttpObjectStore[S3Client]):
-    """Objects in one bucket; implements `domain.ports.ObjectStore` and `BulkStore`."""
+    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PagedStore` and `TestedStore`."""
 
     backend: Final = "s3"
     bulk_keys = 100
@@ -47,7 +47,6 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         self._knows_conditions = True
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write or overwrite an object."""
         return await self._put(key, data, None)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
@@ -70,8 +69,8 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object if it is unchanged, with a conditional write where supported."""
         try:
-            there, etag = await self._get_with_etag(key)
-            if there != found:
+            current, etag = await self._get_with_etag(key)
+            if current != found:
                 return Written.NOT
             try:
                 return await self._put(key, data, etag)
@@ -107,15 +106,12 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return len(upload_ids)
 
     def upload_keys(self, prefix: str) -> AsyncIterator[str]:
-        """Keys under a prefix that have an incomplete multipart upload."""
         return upload_keys(self, prefix)
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; None if it does not exist."""
         return await self._head(key, lambda client: client.size_bytes(key))
 
     async def is_stamped(self, key: str) -> bool | None:
-        """Whether Aquifer wrote an object; None if it does not exist."""
         return await self._head(key, lambda client: client.is_stamped(key))
 
     async def _head(self, key: str, call: Callable[[S3Client], _T]) -> _T | None:
@@ -138,11 +134,9 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         )
 
     def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
-        """Objects whose keys begin with a prefix, in the order of their keys."""
         return self.list_in_pages(prefix, PAGE_OBJECTS)
 
     async def list_in_pages(self, prefix: str, page_objects: int) -> AsyncIterator[ObjectInfo]:
-        """Implements `domain.ports.PagedStore`."""
         last, is_more = "", True
         while is_more:
             page = await self._page(prefix, last, page_objects)
@@ -150,10 +144,10 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
                 raise UnsupportedByStoreError(
                     f"the listing of {prefix or 'the bucket'} does not get past {last}: the store ignores start-after"
                 )
-            for found in page:
-                last = join_key(str(found.object_name))
+            for listed in page:
+                last = join_key(str(listed.object_name))
                 yield ObjectInfo(
-                    key=last, size_bytes=found.size or 0, modified_ms=modified_ms(found)
+                    key=last, size_bytes=listed.size or 0, modified_ms=modified_ms(listed)
                 )
             is_more = len(page) == page_objects
 
@@ -172,13 +166,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         return await self.request("head_bucket", "", lambda client: client.time_ms())
 
     async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
-        """Implements `domain.ports.TestedStore`."""
         return await self.request(
             "head_object", kept_key, lambda client: client.surcharges(kept_key)
         )
 
     async def refuses_damage(self, key: str) -> bool:
-        """Whether the store detects a corrupt body."""
         data = b"damaged on its way"
         return await self.request(
             "put_object", key, lambda client: client.refuses_damage(key, data), len(data)

@@ -34,13 +34,13 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges
         found[Surcharge.REPLICATION] = "new objects are replicated"
     elif (rules := _configuration(bucket, "replication")) is None:
         found |= {Surcharge.REPLICATION: None} if is_versioned else {}
-    elif any(each.text == "Enabled" for each in rules.iterfind("{*}Rule/{*}Status")):
+    elif any(status.text == "Enabled" for status in rules.iterfind("{*}Rule/{*}Status")):
         found[Surcharge.REPLICATION] = "the bucket has a replication rule"
     return found
 
 
 def _configuration(bucket: BucketRequests, name: str) -> ElementTree.Element | None:
-    """Empty if the bucket has none; None if it cannot be read."""
+    """Reads one of the bucket's configuration documents. It is empty if the bucket has none, and None if it cannot be read."""
     try:
         return ElementTree.fromstring(bucket.send("GET", None, query={name: ""}).data)
     except S3Error as error:

@@ -1,12 +1,12 @@
 """S3 multipart uploads."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Protocol, TypeVar
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer
 
+from aquifer_storage.adapters.http_store import HttpObjectStore
 from aquifer_storage.adapters.s3.client import S3Client
 from aquifer_storage.adapters.s3.errors import (
     PreconditionFailedByStoreError,
@@ -16,27 +16,11 @@ from aquifer_storage.adapters.s3.errors import (
 )
 from aquifer_storage.adapters.s3.writes import WrittenPart
 
-_T = TypeVar("_T")
-
-
-class S3Requests(Protocol):
-    """Makes requests to a bucket."""
-
-    async def request(
-        self, operation: str, key: str, call: Callable[[S3Client], _T], sent_bytes: int = 0
-    ) -> _T:
-        """Make a request, with retries until the timeout."""
-        ...
-
-    async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; None if it is missing."""
-        ...
-
 
 class S3Upload:
     """A multipart upload; implements `domain.ports.ObjectUpload`."""
 
-    def __init__(self, store: S3Requests, key: str, upload_id: str) -> None:
+    def __init__(self, store: HttpObjectStore[S3Client], key: str, upload_id: str) -> None:
         self._store = store
         self._key = key
         self._id = upload_id
@@ -51,7 +35,6 @@ class S3Upload:
         )
 
     async def complete(self) -> bool:
-        """Complete the upload unless the object exists."""
         try:
             await self._complete(replace=False)
         except PreconditionFailedByStoreError:
@@ -77,17 +60,13 @@ class S3Upload:
         )
 
     async def abort(self) -> None:
-        try:
+        with suppress(UploadGoneError, RemoteResourceNotFoundError):
             await self._store.request(
-                "abort_upload",
-                self._key,
-                lambda client: client.abort_upload(self._key, self._id),
+                "abort_upload", self._key, lambda client: client.abort_upload(self._key, self._id)
             )
-        except (UploadGoneError, RemoteResourceNotFoundError):
-            return
 
 
-async def upload_keys(store: S3Requests, prefix: str) -> AsyncIterator[str]:
+async def upload_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIterator[str]:
     """Yield the keys under a prefix that have an incomplete upload."""
     is_empty = True
     async for key in _listed_keys(store, prefix):
@@ -101,7 +80,7 @@ async def upload_keys(store: S3Requests, prefix: str) -> AsyncIterator[str]:
                     yield key
 
 
-async def _listed_keys(store: S3Requests, prefix: str) -> AsyncIterator[str]:
+async def _listed_keys(store: HttpObjectStore[S3Client], prefix: str) -> AsyncIterator[str]:
     after = ""
     while True:
         page = await store.request(

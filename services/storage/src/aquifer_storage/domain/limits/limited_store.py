@@ -10,9 +10,7 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectStore, ObjectUpload, 
 
 
 class LimitedObjectStore:
-    """Applies limits to another store; implements `domain.ports.ObjectStore`. Deletions always use
-    the delete limit.
-    """
+    """Applies limits to another store; implements `domain.ports.ObjectStore`. Deletions always use the delete limit."""
 
     def __init__(self, objects: ObjectStore, limits: WorkLimits, work: Work) -> None:
         self._objects = objects
@@ -20,19 +18,16 @@ class LimitedObjectStore:
         self._deletions = limits.of(Work.DELETE)
 
     async def put(self, key: str, data: Buffer) -> Written:
-        """Write or overwrite an object."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.put(key, data)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless it exists."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.create(key, data, sha256=sha256)
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
-        """Replace an object if it is unchanged."""
         async with self._gate.request():
             await self._gate.pay(len(data))
             return await self._objects.replace(key, data, found=found)
@@ -43,12 +38,10 @@ class LimitedObjectStore:
         return _LimitedUpload(upload, self._gate)
 
     async def abort_uploads(self, key: str) -> int:
-        """Abort every unfinished upload of a key."""
         async with self._deletions.request():
             return await self._objects.abort_uploads(key)
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object."""
         async with self._gate.request():
             await self._gate.pay(length_bytes or 0)
             data = await self._objects.get(key, position, length_bytes)
@@ -73,24 +66,19 @@ class LimitedObjectStore:
                 yield data
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; None if it is missing."""
         async with self._gate.request():
             return await self._objects.size_bytes(key)
 
     async def is_stamped(self, key: str) -> bool | None:
-        """Whether Aquifer wrote an object; None if it does not exist."""
         async with self._gate.request():
             return await self._objects.is_stamped(key)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects, in this order."""
         async with self._deletions.request():
             await self._objects.delete(keys)
 
-    async def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
-        """Objects whose keys begin with a prefix, in the order of their keys."""
-        async for found in self._objects.list_objects(prefix):
-            yield found
+    def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
+        return self._objects.list_objects(prefix)
 
     async def check(self) -> None:
         """Check that the store is usable, bypassing the limits."""
@@ -113,7 +101,6 @@ class _LimitedUpload:
             await self._upload.put_part(number, data)
 
     async def complete(self) -> bool:
-        """Complete the upload unless the object exists."""
         async with self._gate.request():
             return await self._upload.complete()
 

@@ -26,12 +26,10 @@ class PartBuffer:
 
     @property
     def size_bytes(self) -> int:
-        """The buffer's capacity."""
         return len(self._buffer)
 
     @property
     def is_full(self) -> bool:
-        """Whether no room is left."""
         return self.filled_bytes == len(self._buffer)
 
     @property

@@ -23,11 +23,11 @@ _T = TypeVar("_T")
 
 _PATIENCE_S: Final = 5.0
 _BULK_PATIENCE: Final = 3
-"""Times as long. Single requests would only add to the load of a store that is slow."""
+"""A bulk request may take this many times as long, since falling back to single requests would add to a slow store's load."""
 
 
 class BulkDeleter:
-    """Uses the store's bulk request where it has one. What that leaves is deleted with concurrent single requests."""
+    """Deletes with the store's bulk request where it has one, and deletes what remains with concurrent single requests."""
 
     def __init__(
         self,
@@ -37,12 +37,7 @@ class BulkDeleter:
         max_requests: int,
         patience_s: float = _PATIENCE_S,
     ) -> None:
-        """Initialize.
-
-        Args:
-            max_requests: in progress at once, for all callers together.
-            patience_s: how long a single request and its retries may hold up the results of the others.
-        """
+        """`max_requests` is shared by all callers. A request and its retries may hold up the other results for `patience_s`."""
         self._objects = objects
         self._bulk = objects if isinstance(objects, BulkStore) else None
         self._gate = limits.of(Work.DELETE)
@@ -94,7 +89,7 @@ class BulkDeleter:
     async def _request(
         self, send: Callable[[], Coroutine[None, None, _T]], patience_s: float
     ) -> _T:
-        """A cancelled request ends only with its thread. It keeps its slot until then, but is not waited for."""
+        """Makes one request. A cancelled request keeps its slot until its thread ends, but is not waited for."""
         async with self._gate.request():
             await self._slots.acquire()
             task = self._requests.start(send())

@@ -39,10 +39,10 @@ class _Group:
     keys: SegmentKeys
     manifest_bytes: int | None = None
     newest_ms: int = 0
-    found: list[str] = field(default_factory=list)
+    listed_keys: list[str] = field(default_factory=list)
 
     def add(self, listed: ObjectInfo) -> None:
-        self.found.append(listed.key)
+        self.listed_keys.append(listed.key)
         self.newest_ms = max(self.newest_ms, listed.modified_ms)
         if listed.key.endswith(MANIFEST_SUFFIX):
             self.manifest_bytes = listed.size_bytes
@@ -64,12 +64,7 @@ class LeftoverSweeper:
         older_than_s: float,
         metadata: MetadataView | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            older_than_s: minimum age for deletion; at least twice the copy timeout.
-            metadata: protects live segments whose manifest was lost.
-        """
+        """`older_than_s` must be at least twice the copy timeout. `metadata` protects live segments whose manifest was lost."""
         self._metadata = metadata
         self._objects = objects
         self._store_clock = store_clock
@@ -99,8 +94,8 @@ class LeftoverSweeper:
             if await trash.has(group.keys):
                 continue
             if not await self._is_ours(group):
-                unproven += len(group.found)
-                examples = (examples + group.found)[:_LOGGED_EXAMPLES]
+                unproven += len(group.listed_keys)
+                examples = (examples + group.listed_keys)[:_LOGGED_EXAMPLES]
                 continue
             try:
                 swept += await self._sweep(group)
@@ -113,9 +108,9 @@ class LeftoverSweeper:
         return swept
 
     async def _is_ours(self, group: _Group) -> bool:
-        for key in group.found:
+        for key in group.listed_keys:
             if key != group.keys.manifest and not await self._objects.is_stamped(key):
-                return group.manifest_bytes is not None and await self._is_sure(
+                return group.manifest_bytes is not None and await self._is_only_marker(
                     group, has_our_manifest(self._objects, group.keys)
                 )
         return True
@@ -140,27 +135,27 @@ class LeftoverSweeper:
         keys = group.keys
         if group.manifest_bytes is None:
             if await self._is_needed(keys):
-                logger.warning("manifest_missing", key=keys.manifest, kept=group.found)
+                logger.warning("manifest_missing", key=keys.manifest, kept=group.listed_keys)
                 return 0
-            if not await self._is_sure(group, self._manifests.abandon(keys, SWEEP_REASON)):
+            if not await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON)):
                 return 0
             await self._objects.delete((keys.log, keys.indexes))
-        elif await self._is_sure(group, self._manifests.is_abandoned(keys)):
+        elif await self._is_only_marker(group, self._manifests.is_abandoned(keys)):
             await self._objects.delete((keys.log, keys.indexes, keys.manifest))
         else:
             return 0
-        logger.info("leftovers_swept", keys=group.found)
-        return len(group.found)
+        logger.info("leftovers_swept", keys=group.listed_keys)
+        return len(group.listed_keys)
 
     async def _is_needed(self, keys: SegmentKeys) -> bool:
-        """A replica of the bucket can get a segment's data long before its manifest."""
+        """Whether metadata may still need data that has no manifest. A replica of the bucket can get the data long before the manifest."""
         segment_id, metadata = self._keys.segment_id_of(keys), self._metadata
         return metadata is not None and (
             await metadata.is_live(segment_id)
             or await metadata.may_be_only_copy(segment_id, self._keys.start_offset_of(keys))
         )
 
-    async def _is_sure(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
+    async def _is_only_marker(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
         """Whether the manifest is only the marker of a failed copy or a sweep."""
         try:
             return await is_abandoned

@@ -16,58 +16,45 @@ class BindingUnsupportedError(Exception):
 
 
 class MetadataView(Protocol):
-    """See the contract of RemoteStoreService."""
+    """The calls to the metadata service. The contract of RemoteStoreService describes them in full."""
 
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes; may raise `BindingUnsupportedError`."""
-        ...
 
     async def bind(
         self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
     ) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
-        ...
 
     async def has_trash_by_default(self) -> bool:
-        """Whether the cluster is not older than the trash."""
-        ...
+        """Whether the trash is on by default, as it is in clusters that were created after it was introduced."""
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """What to do with a segment that is being deleted; see the contract of TrashService."""
-        ...
 
     async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
         """The id for a store that has none, or raise `ConcurrentUpdateError` if the binding has changed."""
-        ...
 
     async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
         """The cluster's identity, and whether it has this topic; None from an older service."""
-        ...
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         """Tells a new database whether the store holds other clusters."""
-        ...
 
     async def sample_wal_files(self) -> list[WalAddress]:
         """The newest WAL files that are still needed, of both kinds of diskless topics."""
-        ...
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         """The last finished segments of the most recently written partitions."""
-        ...
 
     def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[RemoteLogSegmentMetadata]:
         """Unfinished deletions that no manager is responsible for."""
-        ...
 
     async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
         """Move a segment to another state."""
-        ...
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         """Whether a segment is in COPY_SEGMENT_FINISHED."""
-        ...
 
     async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
         """Whether metadata has never heard of a segment, and lacks offsets that it may hold."""
-        ...

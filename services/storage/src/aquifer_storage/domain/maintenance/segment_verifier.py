@@ -179,12 +179,12 @@ class SegmentVerifier:
 def _manifest_findings(
     metadata: RemoteLogSegmentMetadata, manifest: Manifest
 ) -> Iterator[VerifyFinding]:
-    found = manifest.metadata
-    if found.segment_id != metadata.segment_id:
-        yield _finding(MANIFEST_PART, f"it belongs to {found.segment_id}")
-    if (found.start_offset, found.end_offset) != (metadata.start_offset, metadata.end_offset):
+    stored = manifest.metadata
+    if stored.segment_id != metadata.segment_id:
+        yield _finding(MANIFEST_PART, f"it belongs to {stored.segment_id}")
+    if (stored.start_offset, stored.end_offset) != (metadata.start_offset, metadata.end_offset):
         yield _finding(
-            MANIFEST_PART, f"it covers offsets {found.start_offset} to {found.end_offset}"
+            MANIFEST_PART, f"it covers offsets {stored.start_offset} to {stored.end_offset}"
         )
 
 

@@ -20,7 +20,7 @@ _KEEP_ENTRY_MS: Final = 7 * 24 * 3600 * 1000
 
 
 class StalledDeletions:
-    """Safe beside brokers and other replicas: every step is idempotent."""
+    """Finishes stalled deletions. Every step is idempotent, so brokers and other replicas may do the same concurrently."""
 
     def __init__(
         self,

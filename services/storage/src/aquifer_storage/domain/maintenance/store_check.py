@@ -52,9 +52,7 @@ class CheckContext:
     """Context of a check.
 
     Attributes:
-        objects: the store.
-        tested: the same store's diagnostic interface.
-        clock: ours.
+        tested: the diagnostic interface of the store `objects`.
         all_checks: key prefix shared by all runs.
         folder: key prefix of this run.
         largest_body_bytes: the most that a copy sends in one request.
@@ -184,13 +182,13 @@ async def _reachable(context: CheckContext) -> str:
 async def _clean_up(context: CheckContext) -> str:
     """Delete the objects of this run, and of runs that ended without doing so."""
     oldest_ms = context.clock.now_ms() - _LEFTOVER_MS
-    found = [
+    keys = [
         listed.key
         async for listed in context.objects.list_objects(context.all_checks)
         if listed.key.startswith(context.folder)
         or _begun_ms(listed.key.removeprefix(context.all_checks)) < oldest_ms
     ]
-    await context.objects.delete(found)
+    await context.objects.delete(keys)
     return "all test objects were deleted"
 
 

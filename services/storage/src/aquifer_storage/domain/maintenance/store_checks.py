@@ -3,6 +3,8 @@
 import asyncio
 import hashlib
 import os
+from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Final
 
 from aquifer_core.errors import RemoteResourceNotFoundError
@@ -10,7 +12,7 @@ from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_storage.domain.maintenance.cost_checks import COST_CHECKS
 from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
 from aquifer_storage.domain.object_key import ObjectKeys
-from aquifer_storage.domain.ports import PagedStore
+from aquifer_storage.domain.ports import PagedStore, Written
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 
 _MIB: Final = 1 << 20
@@ -30,6 +32,10 @@ def _expect(condition: bool, otherwise: str) -> None:
         raise CheckFailedError(otherwise)
 
 
+async def _keys_below(context: CheckContext, prefix: str) -> list[str]:
+    return [info.key async for info in context.objects.list_objects(prefix)]
+
+
 async def _consistency(context: CheckContext) -> str:
     """Read after write, after overwrite and after delete, and in listings."""
     objects = context.objects
@@ -41,11 +47,11 @@ async def _consistency(context: CheckContext) -> str:
             found = await objects.get(key)
             _expect(found == version, f"wrote {version!r} and read {found!r}")
             _expect(await objects.size_bytes(key) == len(version), "the reported size is stale")
-        listed = [found.key async for found in objects.list_objects(key)]
+        listed = await _keys_below(context, key)
         _expect(listed == [key], f"a written object is not listed immediately: {listed}")
         await objects.delete([key])
         _expect(await objects.size_bytes(key) is None, "a deleted object still exists")
-        listed = [found.key async for found in objects.list_objects(key)]
+        listed = await _keys_below(context, key)
         _expect(not listed, f"a deleted object is still listed: {listed}")
     return "writes, overwrites and deletions are visible immediately, including in listings"
 
@@ -92,7 +98,7 @@ async def _checksums(context: CheckContext) -> str:
 
 
 async def _create(context: CheckContext) -> str:
-    """The write of segments, WAL files and manifests. `_conditional_put` tests whether it is exclusive."""
+    """Checks the write that segments, WAL files and manifests use. `_conditional_put` checks whether it is exclusive."""
     key = context.key("o")
     written = await context.objects.create(key, b"new", sha256=hashlib.sha256(b"new").hexdigest())
     _expect(bool(written), "a new object is refused as existing")
@@ -106,7 +112,7 @@ async def _create(context: CheckContext) -> str:
 
 
 async def _replace(context: CheckContext) -> str:
-    """A single writer must succeed. `_conditional_replace` tests what happens in a race."""
+    """Checks that a single writer can replace an object. `_conditional_replace` checks what happens in a race."""
     key = context.key("o")
     await context.objects.put(key, b"first")
     for found, data in ((b"first", b"second"), (b"second", b"third")):
@@ -133,7 +139,7 @@ async def _long_keys(context: CheckContext) -> str:
     key = f"{folder}0/{0:020}-{'s' * 22}.manifest"
     await context.objects.put(key, b"long")
     _expect(await context.objects.get(key) == b"long", "a long key is read incorrectly")
-    listed = [found.key async for found in context.objects.list_objects(folder)]
+    listed = await _keys_below(context, folder)
     _expect(listed == [key], "a long key is listed incorrectly")
     return "the keys of the longest topic name fit"
 
@@ -236,20 +242,25 @@ async def _stamps(context: CheckContext) -> str:
     return "objects keep the stamp that identifies them as Aquifer's"
 
 
-async def _conditional_put(context: CheckContext) -> str:
-    key = context.key("o")
+async def _expect_one_winner(
+    context: CheckContext,
+    key: str,
+    write: Callable[[bytes], Coroutine[None, None, Written]],
+    otherwise: str,
+) -> None:
+    """Races several writes of one key, and checks that exactly one succeeds and is kept."""
     async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(context.objects.create(key, str(number).encode()))
-            for number in range(_RACERS)
-        ]
+        tasks = [group.create_task(write(str(number).encode())) for number in range(_RACERS)]
     won = [bool(task.result()) for task in tasks]
-    _expect(
-        sum(won) == 1,
-        f"{sum(won)} of {_RACERS} exclusive writers succeeded",
-    )
+    _expect(sum(won) == 1, f"{sum(won)} of {_RACERS} {otherwise}")
     found = await context.objects.get(key)
     _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
+
+
+async def _conditional_put(context: CheckContext) -> str:
+    key = context.key("o")
+    write = partial(context.objects.create, key)
+    await _expect_one_winner(context, key, write, "exclusive writers succeeded")
     _expect(not await context.objects.create(key, b"late"), "an object was replaced")
     return "exactly one of several writers creates an object"
 
@@ -270,15 +281,8 @@ async def _conditional_upload(context: CheckContext) -> str:
 async def _conditional_replace(context: CheckContext) -> str:
     key = context.key("o")
     await context.objects.put(key, b"first")
-    async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(context.objects.replace(key, str(number).encode(), found=b"first"))
-            for number in range(_RACERS)
-        ]
-    won = [bool(task.result()) for task in tasks]
-    _expect(sum(won) == 1, f"{sum(won)} of {_RACERS} writers replaced the same object")
-    found = await context.objects.get(key)
-    _expect(found == str(won.index(True)).encode(), "the loser's object was kept")
+    write = partial(context.objects.replace, key, found=b"first")
+    await _expect_one_winner(context, key, write, "writers replaced the same object")
     return "exactly one of several writers replaces what they have read"
 
 
@@ -289,9 +293,9 @@ async def _listing(context: CheckContext) -> str:
     listed = [(at.key, at.size_bytes) async for at in context.objects.list_objects(context.folder)]
     _expect([key for key, _ in listed] == keys, "keys are missing or out of order")
     _expect([size for _, size in listed] == list(range(_LISTED)), "sizes in the listing are wrong")
-    below = [at.key async for at in context.objects.list_objects(context.key("1/"))]
+    below = await _keys_below(context, context.key("1/"))
     _expect(below == [key for key in keys if "/1/" in key], "a prefix does not narrow the listing")
-    named = [at.key async for at in context.objects.list_objects(context.key("1/0"))]
+    named = await _keys_below(context, context.key("1/0"))
     _expect(named == below[:-1], "a prefix that ends within a name does not narrow the listing")
     if isinstance(context.tested, PagedStore):
         paged = [at.key async for at in context.tested.list_in_pages(context.folder, _PAGE_OBJECTS)]
@@ -302,7 +306,7 @@ async def _listing(context: CheckContext) -> str:
 async def _object_ages(context: CheckContext) -> str:
     """Sweeps compare listed times with the store's clock."""
     await context.objects.put(context.key("o"), b"new")
-    times_ms = [at.modified_ms async for at in context.objects.list_objects(context.folder)]
+    times_ms = [info.modified_ms async for info in context.objects.list_objects(context.folder)]
     _expect(bool(times_ms), "a written object is not listed")
     age_ms = (await context.tested.store_time_ms() or context.clock.now_ms()) - times_ms[0]
     _expect(age_ms <= _AGE_ERROR_MS, f"a new object is listed as {age_ms // 60_000} min old")
@@ -316,9 +320,9 @@ async def _deletion(context: CheckContext) -> str:
         await context.objects.put(key, b"1")
     await context.objects.delete([keys[0], keys[1]])
     await context.objects.delete([keys[0], context.key("never")])
-    left = [at.key async for at in context.objects.list_objects(context.folder)]
+    left = await _keys_below(context, context.folder)
     _expect(left == [keys[2]], f"{len(left)} objects are left instead of 1")
-    # Ends every deletion of a segment, which survives a store without this request, but not a denial.
+    # Every deletion of a segment ends with this request. A store may lack it, but must not deny it.
     await context.objects.abort_uploads(keys[0])
     return "deleting single objects works and is idempotent"
 

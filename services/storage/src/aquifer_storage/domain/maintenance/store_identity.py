@@ -155,20 +155,20 @@ class StoreIdentity:
         A store that has moved must have the whole sample. One that has not is refused only if it has
         nothing of it, because a lost object must not keep the service from starting.
         """
-        known, here = await self._places.read(), await self._places.here(self._marker)
+        recorded, here = await self._places.read(), await self._places.here(self._marker)
         expected = bound.location if bound and bound.store_id else None
         has_moved = expected is not None and (
-            expected != self._location or here not in (known.accepted or (here,))
+            expected != self._location or here not in (recorded.accepted or (here,))
         )
         try:
             segments, files = await self._sampler.segments(), await self._sampler.wal_files()
         except AquiferError as error:
-            if has_moved or here not in known.accepted:
+            if has_moved or here not in recorded.accepted:
                 raise
             logger.warning("store_not_sampled", error=error.message)
             return None
         missing = (*segments.missing, *files.missing)
-        lost = [key for key in missing if key not in known.lacking]
+        lost = [key for key in missing if key not in recorded.lacking]
         if lost and has_moved:
             return f"it is an incomplete copy of {expected} that lacks {lost[0]}"
         if expected and len(lost) > 1 and not segments.found and not files.found:
@@ -177,9 +177,9 @@ class StoreIdentity:
                     return f"it is an incomplete copy of {expected}, or was emptied: it has none of the newest objects, such as {key}"
         if lost:
             logger.warning("store_lacks_objects", objects=len(lost), example=lost[0])
-        accepted = known.accepted if here in known.accepted else (here, *known.accepted)
+        accepted = recorded.accepted if here in recorded.accepted else (here, *recorded.accepted)
         places = Places(accepted=accepted[:MAX_PLACES], lacking=missing)
-        if places != known and not self._read_only:
+        if places != recorded and not self._read_only:
             await self._places.write(places)
         return None
 

@@ -1,4 +1,4 @@
-"""Tells a store from a copy that has the same name.
+"""Distinguishes a store from a copy of it that has the same name.
 
 A bucket's name is unique only at one endpoint or in one account, and the marker's id travels with a copy. So the store records
 where it was found complete. A copy takes that record along, but is reached at another address or has a newer marker.
@@ -21,7 +21,7 @@ MAX_PLACES: Final = 32
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Places:
-    """The record.
+    """The record of where the store was found complete.
 
     Attributes:
         accepted: Digests of where the store was accepted, newest first. Replicas may use several addresses.
@@ -44,11 +44,11 @@ class StorePlaces:
     async def here(self, marker_key: str) -> str:
         """The digest of this address and of the time at which the marker was written."""
         listed = self._objects.list_objects(marker_key)
-        times_ms = [each.modified_ms async for each in listed if each.key == marker_key]
+        times_ms = [info.modified_ms async for info in listed if info.key == marker_key]
         return hashlib.sha256(f"{self._address} {times_ms}".encode()).hexdigest()[:32]
 
     async def read(self) -> Places:
-        """Empty if there is none, as after an upgrade, or it is corrupt."""
+        """Returns the record. It is empty if the store has none, as after an upgrade, or if it is corrupt."""
         try:
             document = json.loads(await self._objects.get(self._key))
             return Places(
@@ -59,6 +59,6 @@ class StorePlaces:
             return Places()
 
     async def write(self, places: Places) -> None:
-        """Replicas may overwrite each other. A place that is lost that way only has to be found complete again."""
+        """Writes the record. Replicas may overwrite each other; a place that is lost that way only has to be found complete again."""
         document = {"format_version": 1, **asdict(places)}
         await self._objects.put(self._key, json.dumps(document).encode())

@@ -23,7 +23,7 @@ class Sample:
 
 
 class StoreSampler:
-    """What was deleted while it looked does not count as missing."""
+    """Samples the newest segments and WAL files. An object that is deleted meanwhile does not count as missing."""
 
     def __init__(self, objects: ObjectStore, keys: ObjectKeys, metadata: MetadataView) -> None:
         self._objects = objects
@@ -33,7 +33,8 @@ class StoreSampler:
     async def segments(self) -> Sample:
         """The last segments of the most recently written partitions. A copy in progress may have a manifest without its log."""
         sampled = {
-            each.segment_id: self._keys.of(each) for each in await self._metadata.sample_segments()
+            segment.segment_id: self._keys.of(segment)
+            for segment in await self._metadata.sample_segments()
         }
         absent = await self._absent(
             key for keys in sampled.values() for key in (keys.manifest, keys.log)
@@ -46,7 +47,9 @@ class StoreSampler:
             for segment_id, keys in sampled.items()
             if absent & {keys.manifest, keys.log}
         }
-        missing = [key for each, key in lacking.items() if await self._metadata.is_live(each)]
+        missing = [
+            key for segment_id, key in lacking.items() if await self._metadata.is_live(segment_id)
+        ]
         return Sample(found=len(sampled) - len(lacking), missing=missing)
 
     async def wal_files(self) -> Sample:
@@ -59,8 +62,8 @@ class StoreSampler:
     async def has_reached(self, segment_key: str) -> bool:
         """Whether the store has a part of this segment, or a later one, as when the database is an old backup."""
         folder, base = segment_key.rpartition("/")[0] + "/", segment_key.rpartition(".")[0]
-        async for each in self._objects.list_objects(folder):
-            if each.key >= base:
+        async for info in self._objects.list_objects(folder):
+            if info.key >= base:
                 return True
         return False
 

@@ -25,9 +25,9 @@ LARGEST_MARK_BYTES: Final = 512
 _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
 _COMPACTED: Final = 3
-"""With or without a bundle. An older service must not take the segment for a full copy."""
+"""The version of compacted segments, with or without a bundle. An older service must not take one for a full copy."""
 _RESTORED: Final = 4
-"""With or without a bundle. An older service would look for the data beside the manifest, and take a mark for a failed copy's."""
+"""The version of segments restored from the trash, with or without a bundle. An older service would look for the data beside the manifest, and take a mark for a failed copy's."""
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _MAX_LOG_BYTES: Final = 1 << 62
 """The sizes of a segment's objects must add up within 64 bits."""
@@ -38,7 +38,7 @@ _OWNER: Final = "owner"
 _ORIGIN: Final = "origin"
 _RESTORED_AS: Final = "restored_as"
 _ENCRYPTION: Final = "encryption"
-"""The last field before there were checksums."""
+"""The last field of manifests that were written without a checksum."""
 _CHECKSUM: Final = "checksum"
 _END: Final = b"\n}"
 
@@ -213,7 +213,7 @@ def _decode_metadata(fields: JsonFields) -> RemoteLogSegmentMetadata:
 
 
 def _encode_rewrite(rewrite: SegmentRewrite) -> dict[str, int]:
-    return {key: each for key, each in asdict(rewrite).items() if each or key != "erased_after"}
+    return {key: value for key, value in asdict(rewrite).items() if value or key != "erased_after"}
 
 
 def _decode_rewrite(fields: JsonFields) -> SegmentRewrite:

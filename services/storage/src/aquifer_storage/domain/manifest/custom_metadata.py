@@ -7,7 +7,6 @@ request too.
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import accumulate
 from typing import Final
 
 from aquifer_core.errors import CorruptIndexError
@@ -56,7 +55,7 @@ def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> 
     segment's start int32, length in the log int32, stored length int32, CRC-32C of the stored bytes int32, flags int8.
     """
     entries = table.entries
-    if not 0 < len(entries) <= MAX_CHUNKS or any(each.data_id.is_encrypted for each in entries):
+    if not 0 < len(entries) <= MAX_CHUNKS or any(entry.data_id.is_encrypted for entry in entries):
         return None
     start = metadata.start_offset
     chunks = b"".join(
@@ -96,11 +95,8 @@ def decode_chunks(metadata: RemoteLogSegmentMetadata) -> RemoteLogIndex | None:
 
 
 def _entries(metadata: RemoteLogSegmentMetadata, chunks: bytes) -> Iterator[RemoteLogIndexEntry]:
-    found = list(_CHUNK.iter_unpack(chunks))
-    positions = accumulate((chunk[3] for chunk in found), initial=0)
-    for (first, last, length, stored_length, crc, flags), position in zip(
-        found, positions, strict=False
-    ):
+    position = 0
+    for first, last, length, stored_length, crc, flags in _CHUNK.iter_unpack(chunks):
         if stored_length < 0 or flags & ~_COMPRESSED:
             raise CorruptIndexError("unknown chunk type")
         yield RemoteLogIndexEntry(
@@ -117,6 +113,7 @@ def _entries(metadata: RemoteLogSegmentMetadata, chunks: bytes) -> Iterator[Remo
                 is_compressed=bool(flags),
             ),
         )
+        position += stored_length
 
 
 def _checksum(metadata: RemoteLogSegmentMetadata, chunks: bytes) -> int:

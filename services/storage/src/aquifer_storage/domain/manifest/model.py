@@ -65,10 +65,8 @@ class Manifest:
 
     Attributes:
         metadata: as it was when copied.
-        log: the `.log` object.
-        parts: the index bundle.
+        parts: where each part is in the index bundle.
         encryption: the encryption envelope; None if unencrypted.
-        writer_version: version of the writer.
         bundle: the stored index bundle if it is inline; None if it is a separate object.
         owner: who copied the segment; None if the writer did not know.
         origin: for a segment that was restored from the trash, the one whose data objects it uses.

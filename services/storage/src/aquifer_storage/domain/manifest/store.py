@@ -139,9 +139,9 @@ class ManifestStore:
         keys = self._keys.of(manifest.metadata)
         data = encode_manifest(manifest)
         if not await self._objects.create(keys.manifest, data):
-            found = await self.find(manifest.metadata)
-            if found is not None:
-                return found
+            existing = await self.find(manifest.metadata)
+            if existing is not None:
+                return existing
             raise ConcurrentUpdateError(
                 f"segment {manifest.metadata.segment_id} is being deleted; copy with a new segment id"
             )
@@ -200,14 +200,15 @@ class ManifestStore:
         for key, size_bytes in stored.manifest.data_sizes(stored.keys).items():
             part = key.rpartition(".")[2]
             details = {"segmentId": str(segment_id.id), "part": part}
-            if (found := await self._objects.size_bytes(key)) is None:
+            if (stored_bytes := await self._objects.size_bytes(key)) is None:
                 raise RemoteResourceNotFoundError(
                     f"segment {segment_id} has a manifest, but its {part} is not in the store",
                     metadata=details,
                 )
-            if found != size_bytes:
+            if stored_bytes != size_bytes:
                 raise CorruptSegmentError(
-                    f"{key} has {found} bytes, the manifest says {size_bytes}", metadata=details
+                    f"{key} has {stored_bytes} bytes, the manifest says {size_bytes}",
+                    metadata=details,
                 )
 
     async def list(self, prefix: str) -> AsyncGenerator[StoredManifest, None]:
@@ -219,11 +220,11 @@ class ManifestStore:
         damaged: list[CorruptSegmentError] = []
         reads = in_order(self._listed(prefix), self._read_listed, _READS_AT_ONCE)
         async with aclosing(reads):
-            async for found in reads:
-                if isinstance(found, CorruptSegmentError):
-                    damaged.append(found)
-                elif found is not None:
-                    yield found
+            async for result in reads:
+                if isinstance(result, CorruptSegmentError):
+                    damaged.append(result)
+                elif result is not None:
+                    yield result
         if damaged:
             raise CorruptSegmentError(
                 f"{len(damaged)} manifests are damaged, the first: {damaged[0].message}"
@@ -248,7 +249,7 @@ class ManifestStore:
         return self._keys.of(stored.manifest.metadata).manifest == stored.keys.manifest
 
     async def _listed(self, prefix: str) -> AsyncIterator[_Listed]:
-        """A segment's data objects sort right before its manifest."""
+        """Yield each manifest's key with the sizes of its data objects, which sort right before it."""
         sizes: dict[str, int] = {}
         async for listed in self._objects.list_objects(self._keys.prefix + prefix):
             if not self._keys.base_of(listed.key):
@@ -271,10 +272,11 @@ class ManifestStore:
         if not self._is_in_place(stored):
             return None
         missing = [
-            each
-            for each, size_bytes in stored.manifest.data_sizes(stored.keys).items()
+            data_key
+            for data_key, size_bytes in stored.manifest.data_sizes(stored.keys).items()
             # A listing can skip an object that is written meanwhile, and include a later one.
-            if sizes.get(each) != size_bytes and await self._objects.size_bytes(each) != size_bytes
+            if sizes.get(data_key) != size_bytes
+            and await self._objects.size_bytes(data_key) != size_bytes
         ]
         return replace(stored, missing_keys=tuple(missing))
 

@@ -22,7 +22,7 @@ from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 logger = structlog.get_logger(__name__)
 
 TRUSTED_INTERVALS: Final = 2
-"""For how many check intervals a reading of the record permits writes."""
+"""Writes are permitted for this many check intervals after the record was read."""
 
 _CLOSE_STEP_S: Final = 1.0
 _VACANT: Final = "vacant"
@@ -88,15 +88,15 @@ class ClusterOwner:
             self._state = state
             if self._held and not (state and state.running and state.cluster_id == self._held):
                 await self._release(self._held)
-            found = None if state is None else await self._read(state)
+            stored_record = None if state is None else await self._read(state)
             self._has_result = True
             if state is not None and state.running and self.fenced is None:
-                await self._hold(state, found)
+                await self._hold(state, stored_record)
 
     async def of_topic(self, topic_id: KafkaUuid) -> SegmentOwner | None:
         """The owner to record in a topic's segments; None if metadata cannot say."""
-        if known := self._topics.get(topic_id):
-            return known
+        if cached := self._topics.get(topic_id):
+            return cached
         try:
             state = await self._metadata.owner(topic_id)
         except AquiferError as error:
@@ -124,15 +124,15 @@ class ClusterOwner:
 
     async def _read(self, state: OwnerState) -> StoredRecord | None:
         started_s = self._clock.monotonic_s()
-        found: StoredRecord | None = None
+        stored: StoredRecord | None = None
         try:
-            found = await self._records.read(state.cluster_id)
-            if found is not None and self._may_claim(state, found.record):
+            stored = await self._records.read(state.cluster_id)
+            if stored is not None and self._may_claim(state, stored.record):
                 await self._records.write(
-                    state.cluster_id, OwnerRecord(version=state.version), found
+                    state.cluster_id, OwnerRecord(version=state.version), stored
                 )
-                found = await self._records.read(state.cluster_id)
-            fenced = None if found is None else _refusal(state, found.record)
+                stored = await self._records.read(state.cluster_id)
+            fenced = None if stored is None else _refusal(state, stored.record)
         except CorruptSegmentError as error:
             fenced = error.message
         if state is self._state:
@@ -140,37 +140,40 @@ class ClusterOwner:
                 logger.error("cluster_not_owned", error=fenced)
             self.fenced = fenced
             self._trusted_until_s = started_s + TRUSTED_INTERVALS * self._interval_s
-        return found
+        return stored
 
     def _may_claim(self, state: OwnerState, record: OwnerRecord) -> bool:
-        """For callers of `RestoreCluster` that do not know the record. This process as holder was serving the replaced database."""
+        """Whether to claim the record for a caller of `RestoreCluster` that does not do so itself.
+
+        If this process is the holder, it was serving the database that has been replaced.
+        """
         is_newer = state.version - record.version >= RESTORE_VERSION_GAP
         return state.storage_claims and is_newer and record.holder in ("", self._id)
 
-    async def _hold(self, state: OwnerState, found: StoredRecord | None) -> None:
-        if found is not None and found.record.challenged:
+    async def _hold(self, state: OwnerState, stored: StoredRecord | None) -> None:
+        if stored is not None and stored.record.challenged:
             # The brokers may have stopped, and the challenge been made, since `state` was read.
             again = await self._metadata.owner()
             if again is None or not again.running or again.cluster_id != state.cluster_id:
                 return
             logger.warning("recovery_refused", cause="this cluster is running")
-        elif found is not None and found.record.holder not in ("", _VACANT):
+        elif stored is not None and stored.record.holder not in ("", _VACANT):
             return
         record = OwnerRecord(
-            version=state.version if found is None else found.record.version,
+            version=state.version if stored is None else stored.record.version,
             holder=self._id,
             interval_ms=round(self._interval_s * 1000),
         )
         self._held = state.cluster_id
-        await self._records.write(state.cluster_id, record, found)
+        await self._records.write(state.cluster_id, record, stored)
 
     async def _release(self, cluster_id: str, successor: str = "") -> None:
-        """Only the holder records a stop: a copy of the database has no brokers either, while the original runs."""
+        """Records that the cluster has stopped. Only the holder may, since a copy of the database has no brokers even while the original runs."""
         with suppress(CorruptSegmentError):
-            found = await self._records.read(cluster_id)
-            if found is not None and found.record.holder == self._id:
-                stopped = replace(found.record, holder=successor)
-                if not await self._records.write(cluster_id, stopped, found):
+            stored = await self._records.read(cluster_id)
+            if stored is not None and stored.record.holder == self._id:
+                stopped = replace(stored.record, holder=successor)
+                if not await self._records.write(cluster_id, stopped, stored):
                     return
         self._held = None
 

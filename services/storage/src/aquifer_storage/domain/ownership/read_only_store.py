@@ -45,25 +45,20 @@ class ReadOnlyObjectStore:
         refuse_write()
 
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
-        """Read a range of an object."""
         return await self._objects.get(key, position, length_bytes)
 
     def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes, None]:
-        """Read adjacent ranges with one request."""
         return self._objects.read(key, position, lengths_bytes)
 
     async def size_bytes(self, key: str) -> int | None:
-        """Size of an object; None if it is missing."""
         return await self._objects.size_bytes(key)
 
     async def is_stamped(self, key: str) -> bool | None:
-        """Whether Aquifer wrote an object; None if it does not exist."""
         return await self._objects.is_stamped(key)
 
     def list_objects(self, prefix: str) -> AsyncIterator[ObjectInfo]:
-        """Objects whose keys begin with a prefix, in the order of their keys."""
         return self._objects.list_objects(prefix)
 
     async def check(self) -> None:

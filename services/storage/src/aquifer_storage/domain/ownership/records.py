@@ -56,8 +56,8 @@ class OwnerRecords:
         """The clusters that have a record."""
         return [
             name[1]
-            async for each in self._objects.list_objects(self._prefix)
-            if (name := _NAME.fullmatch(each.key, len(self._prefix)))
+            async for info in self._objects.list_objects(self._prefix)
+            if (name := _NAME.fullmatch(info.key, len(self._prefix)))
         ]
 
     async def read(self, cluster_id: str) -> StoredRecord | None:
@@ -88,7 +88,7 @@ class OwnerRecords:
     async def write(self, cluster_id: str, record: OwnerRecord, found: StoredRecord | None) -> bool:
         """Writes a record unless it has changed since it was `found`."""
         key = self._key(cluster_id)
-        # After a lost response, equal bytes count as our own write. No rival may send the same.
+        # After a lost response, equal bytes count as our own write. The random id keeps another writer from sending the same bytes.
         document = {"format_version": 1, **asdict(record), "write_id": uuid4().hex}
         data = json.dumps(document).encode()
         if found is None:

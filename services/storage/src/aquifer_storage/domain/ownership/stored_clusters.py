@@ -8,7 +8,7 @@ from aquifer_storage.domain.ports import ObjectStore
 
 
 class StoredClusters:
-    """Finds them by their manifests, owner records and journal mirrors."""
+    """Finds the clusters of a store by their manifests, owner records and journal mirrors."""
 
     def __init__(self, objects: ObjectStore, key_prefix: str) -> None:
         self._manifests = ClusterManifests(objects, key_prefix, _unchecked)
@@ -16,17 +16,17 @@ class StoredClusters:
         self._key_prefix = key_prefix
 
     async def ids(self) -> set[str]:
-        """Their cluster ids."""
+        """Returns the ids of all clusters."""
         return {
-            *(each.cluster_id for each in await self._manifests.stored()),
+            *(manifest.cluster_id for manifest in await self._manifests.stored()),
             *await self._manifests.owners.cluster_ids(),
             *await mirrored_clusters(self._objects, self._key_prefix),
         }
 
     async def has(self, digest: str) -> bool:
-        """Whether one of them has this `cluster_digest`."""
+        """Whether a cluster in the store has this `cluster_digest`."""
         return digest in map(cluster_digest, await self.ids())
 
 
 async def _unchecked() -> None:
-    """These listings come before the check of the store."""
+    """Skips the check of the store's identity, which needs these listings first."""

@@ -46,21 +46,21 @@ class Takeover:
         silent_at_s: float | None = None
         while True:
             asked_s = self._clock.monotonic_s()
-            found = await self._records.read(cluster_id)
-            if found is None:
+            stored = await self._records.read(cluster_id)
+            if stored is None:
                 return 0
-            record = found.record
+            record = stored.record
             if not record.holder:
                 return record.version
             if silent_at_s is None:
                 challenge = replace(record, challenged=True)
-                if record.challenged or await self._records.write(cluster_id, challenge, found):
+                if record.challenged or await self._records.write(cluster_id, challenge, stored):
                     wait_s = (TRUSTED_INTERVALS + 1) * record.interval_ms / 1000
                     silent_at_s = self._clock.monotonic_s() + wait_s
             elif not record.challenged:
                 raise _refused(f"cluster {cluster_id} is running on this bucket")
             elif asked_s >= silent_at_s:
-                await self._records.write(cluster_id, OwnerRecord(version=record.version), found)
+                await self._records.write(cluster_id, OwnerRecord(version=record.version), stored)
             await asyncio.sleep(_POLL_S)
 
     async def claim(self, cluster_id: str, version: int) -> None:
@@ -71,18 +71,18 @@ class Takeover:
         """
         if self.read_only:
             return
-        found = await self._records.read(cluster_id)
-        is_free = found is None or (
-            not found.record.holder and version - found.record.version >= RESTORE_VERSION_GAP
+        stored = await self._records.read(cluster_id)
+        is_free = stored is None or (
+            not stored.record.holder and version - stored.record.version >= RESTORE_VERSION_GAP
         )
         if not (
-            is_free and await self._records.write(cluster_id, OwnerRecord(version=version), found)
+            is_free and await self._records.write(cluster_id, OwnerRecord(version=version), stored)
         ):
             raise _refused(f"cluster {cluster_id} was started or recovered during this rebuild")
         await self._refresh_owner()
 
     async def _refresh_owner(self) -> None:
-        """This process may be the holder. A failure only leaves the news to its next check."""
+        """Refreshes this process's view, since it may be the holder. After a failure, its next periodic check does so."""
         if self._owner is not None:
             with suppress(AquiferError):
                 await self._owner.refresh()

@@ -12,7 +12,7 @@ from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES, LOG_OV
 _HEADER: Final = struct.Struct(">qi11xi")
 _MIN_LENGTH: Final = BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
 _INTERVAL_BYTES: Final = 64 * 1024
-_MAX_BORDERS: Final = 1024
+_MAX_BOUNDARIES: Final = 1024
 
 
 class BatchRange(NamedTuple):
@@ -25,13 +25,13 @@ class BatchRange(NamedTuple):
 class ChunkBatches:
     """The batches of one chunk, with a sparse index built while scanning their headers.
 
-    So a reader that takes a chunk in small pieces walks it once and not once for each piece. At most 1024 boundaries are kept.
+    A reader that takes a chunk in small pieces therefore scans it only once. At most 1024 boundaries are kept.
     """
 
     def __init__(self, chunk: bytes) -> None:
         self._chunk = chunk
         # (first offset after the boundary, its position)
-        self._borders: list[tuple[int, int]] = []
+        self._boundaries: list[tuple[int, int]] = []
 
     def choose(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> BatchRange:
         """Choose the batches from the one that holds an offset, or the next, as many as fit.
@@ -46,41 +46,41 @@ class ChunkBatches:
         size_bytes = len(self._chunk)
         if size_bytes - start <= max_bytes:
             return BatchRange(start, size_bytes)
-        end = self._last_border(start, start + max_bytes)
+        end = self._last_boundary(start, start + max_bytes)
         if end == start and min_one_batch:
             end = next(self._walk(start))[1]
         return BatchRange(start, end)
 
     def _start(self, fetch_offset: int) -> int:
         """Position of the first batch that reaches an offset."""
-        known = bisect_right(self._borders, (fetch_offset, len(self._chunk))) - 1
-        position = self._borders[known][1] if known >= 0 else 0
-        for last_offset, end in self._noted(position):
+        known = bisect_right(self._boundaries, (fetch_offset, len(self._chunk))) - 1
+        position = self._boundaries[known][1] if known >= 0 else 0
+        for last_offset, end in self._scan_and_index(position):
             if last_offset >= fetch_offset:
                 return position
             position = end
         return position
 
-    def _last_border(self, start: int, limit: int) -> int:
+    def _last_boundary(self, start: int, limit: int) -> int:
         """Last boundary of batches up to a limit."""
-        known = bisect_right(self._borders, limit, key=lambda border: border[1]) - 1
-        position = max(start, self._borders[known][1]) if known >= 0 else start
+        known = bisect_right(self._boundaries, limit, key=lambda boundary: boundary[1]) - 1
+        position = max(start, self._boundaries[known][1]) if known >= 0 else start
         last_offset = None
-        for walked, end in self._noted(position):
+        for walked, end in self._scan_and_index(position):
             if end > limit:
                 break
             position, last_offset = end, walked
         if last_offset is not None:
-            self._note(last_offset + 1, position)
+            self._add_boundary(last_offset + 1, position)
         return position
 
-    def _noted(self, position: int) -> Iterator[tuple[int, int]]:
+    def _scan_and_index(self, position: int) -> Iterator[tuple[int, int]]:
         """Scan from a batch boundary, adding sparse index entries."""
-        noted = position
+        indexed = position
         for last_offset, end in self._walk(position):
-            if end - noted >= _INTERVAL_BYTES:
-                self._note(last_offset + 1, end)
-                noted = end
+            if end - indexed >= _INTERVAL_BYTES:
+                self._add_boundary(last_offset + 1, end)
+                indexed = end
             yield last_offset, end
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
@@ -96,11 +96,11 @@ class ChunkBatches:
             yield base_offset + delta, end
             position = end
 
-    def _note(self, next_offset: int, position: int) -> None:
-        border = (next_offset, position)
-        at = bisect_right(self._borders, border)
-        if len(self._borders) < _MAX_BORDERS and self._borders[at - 1 : at] != [border]:
-            insort(self._borders, border)
+    def _add_boundary(self, next_offset: int, position: int) -> None:
+        boundary = (next_offset, position)
+        at = bisect_right(self._boundaries, boundary)
+        if len(self._boundaries) < _MAX_BOUNDARIES and self._boundaries[at - 1 : at] != [boundary]:
+            insort(self._boundaries, boundary)
 
 
 def _malformed(position: int) -> CorruptRecordError:

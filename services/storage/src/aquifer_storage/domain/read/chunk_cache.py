@@ -74,7 +74,7 @@ class ChunkCache:
                 yield number
 
     def add(self, key: ChunkKey, size_bytes: int) -> ChunkEntry:
-        """Add an entry for a chunk to load; call `give_room` before reading its bytes."""
+        """Add an entry for a chunk to load; call `wait_for_room` before reading its bytes."""
         loaded: asyncio.Future[LoadedChunk] = asyncio.get_running_loop().create_future()
         entry = ChunkEntry(key=key, size_bytes=size_bytes, loaded=loaded)
         self._entries[key] = entry
@@ -93,7 +93,7 @@ class ChunkCache:
         self.prefetching_bytes += size_bytes
         return entry
 
-    async def give_room(self, entry: ChunkEntry) -> None:
+    async def wait_for_room(self, entry: ChunkEntry) -> None:
         """Wait for space and charge the chunk's bytes."""
         if not self._waiting and self._make_room(entry.size_bytes):
             self._occupy(entry)
@@ -111,7 +111,7 @@ class ChunkCache:
         self.end_prefetch(entry)
         entry.loaded.set_result(LoadedChunk(data, ChunkBatches(data)))
         self._release_if_done(entry)
-        self._serve()
+        self._admit_waiters()
 
     def fail(self, entry: ChunkEntry, error: Exception) -> None:
         """Fail a chunk's waiters and remove it."""
@@ -120,7 +120,7 @@ class ChunkCache:
         entry.loaded.set_exception(error)
         entry.loaded.exception()  # mark as retrieved, in case there are no waiters
         self._release_if_done(entry)
-        self._serve()
+        self._admit_waiters()
 
     def pin(self, entry: ChunkEntry) -> None:
         """Keep a chunk until `unpin`, and count it as used."""
@@ -132,14 +132,16 @@ class ChunkCache:
     def unpin(self, entry: ChunkEntry) -> None:
         entry.pins -= 1
         self._release_if_done(entry)
-        self._serve()
+        self._admit_waiters()
 
     def forget(self, segment_id: KafkaUuid) -> None:
         """Evict a segment's chunks; pinned ones are evicted when unpinned."""
-        for entry in [e for e in self._entries.values() if e.key.segment_id == segment_id]:
+        for entry in [
+            cached for cached in self._entries.values() if cached.key.segment_id == segment_id
+        ]:
             self._drop(entry)
             self._release_if_done(entry)
-        self._serve()
+        self._admit_waiters()
 
     def _make_room(self, size_bytes: int) -> bool:
         """Evict what is not in use, if that makes enough room."""
@@ -198,7 +200,7 @@ class ChunkCache:
         entry.has_room = False
         self.used_bytes -= entry.size_bytes
 
-    def _serve(self) -> None:
+    def _admit_waiters(self) -> None:
         while self._waiting and self._make_room(self._waiting[0][0].size_bytes):
             entry, turn = self._waiting.popleft()
             self._occupy(entry)

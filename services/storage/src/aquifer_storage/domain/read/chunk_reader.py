@@ -117,7 +117,7 @@ class ChunkReader:
             return await self._stored.hold(segment, numbers, self._options.read_size_bytes)
         if entry is None:
             self._begin(self._read(segment, entries), entries)
-        await asyncio.gather(*(asyncio.shield(each.loaded) for each in entries))
+        await asyncio.gather(*(asyncio.shield(entry.loaded) for entry in entries))
         return len(entries)
 
     def forget(self, metadata: RemoteLogSegmentMetadata) -> None:
@@ -158,8 +158,8 @@ class ChunkReader:
         numbers = segment.table.chunks_between(
             last, last + min(plan.limit_bytes, self._options.read_size_bytes)
         )
-        found = (self.cache.find(segment.key(each)) for each in numbers)
-        entries = [entry for entry in found if entry is not None and entry.is_prefetching]
+        cached = (self.cache.find(segment.key(number)) for number in numbers)
+        entries = [entry for entry in cached if entry is not None and entry.is_prefetching]
         for entry in entries:
             self.cache.end_prefetch(entry)
         self._begin(self._read(segment, entries), entries)
@@ -214,7 +214,7 @@ class ChunkReader:
         hint: RemoteLogSegmentMetadata | None,
     ) -> None:
         """Read a requested chunk and, in the same request, those that follow."""
-        await self.cache.give_room(entry)
+        await self.cache.wait_for_room(entry)
         number = entry.key.number
         origin = segment.end_position(number)
         following = self._reserve(segment, number + 1, _request_end(segment, number, origin, plan))
@@ -263,7 +263,7 @@ class ChunkReader:
 
 
 def _request_end(segment: ReadableSegment, first: int, origin: int, plan: ReadPlan) -> int:
-    """Return where a request ends. A short rest of the segment is included, which saves a request."""
+    """Returns the position where a request ends. A short remainder of the segment is included, which saves a request."""
     start, size_bytes = segment.table.start_position(first), segment.table.data_size_bytes
     end = min(start + plan.request_bytes, origin + plan.limit_bytes)
     if plan.is_seek and end > start:

@@ -24,7 +24,7 @@ _SHARED_TTL_S: Final = 600.0
 
 
 class NextSegments:
-    """Uses the caller's hint, or else lists the store: Apache Kafka does not name the next segment.
+    """Finds the next segment from the caller's hint, or else by listing the store, since Apache Kafka gives no hint.
 
     The result only steers read-ahead. Chunks are cached by segment id, so a wrong guess wastes
     requests but is never served.
@@ -78,10 +78,10 @@ class NextSegments:
         on_opened: Callable[[ReadableSegment], None],
     ) -> None:
         try:
-            found = hint or await self._search(metadata)
-            if found is not None:
-                self._next[metadata.segment_id.id] = found
-                on_opened(await self._tables.get(found, with_indexes=hint is None))
+            following = hint or await self._search(metadata)
+            if following is not None:
+                self._next[metadata.segment_id.id] = following
+                on_opened(await self._tables.get(following, with_indexes=hint is None))
         except AquiferError as error:  # the reader gets the error itself if it arrives there
             logger.info(
                 "read_ahead_failed", segment_id=str(metadata.segment_id), error=error.message

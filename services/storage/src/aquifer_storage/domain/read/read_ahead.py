@@ -61,7 +61,7 @@ class _Reader:
 
 
 class ReadAhead:
-    """Identifies readers by the offset at which they continue, so they keep their window across segments.
+    """Plans the read-ahead of each reader. A reader is identified by the offset at which it continues, so it keeps its window across segments.
 
     A window grows with the bytes read, up to what hides the store's latency and per-connection
     bandwidth. Readers share half the cache in proportion to their rates, so that prefetched chunks
@@ -93,7 +93,7 @@ class ReadAhead:
         reader = self._readers.get((partition, offsets.start))
         if reader is None or reader.positions[-1] != offsets.start:
             if (partition, offsets.stop) in self._readers:
-                # Read before. If it is still cached, loading is left to the plan of the next new chunk.
+                # The chunk was read before. If it is still cached, loading is left to the plan of the next new chunk.
                 if is_cached:
                     return ReadPlan(0, 0, request_bytes)
                 return self._seek(chunk_bytes, wanted_bytes)
@@ -121,7 +121,7 @@ class ReadAhead:
     def _seek(self, chunk_bytes: int, wanted_bytes: int) -> ReadPlan:
         options = self._options
         request_bytes = options.read_size_bytes
-        # A quarter, because the seeks that came first had fewer to share with.
+        # Seeks share only a quarter of the cache, because the earliest ones took larger shares.
         spare_bytes = options.chunk_cache_bytes // 4 // len(self._active_s) - wanted_bytes
         if spare_bytes <= 0 or self._speed.latency_s.expected() < _FAR_LATENCY_S:
             return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)

@@ -8,7 +8,7 @@ from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.read.chunk_cache import ChunkKey
-from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
+from aquifer_storage.domain.transform.chunk_transform import SegmentTransform, corrupt_chunk
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,9 +71,4 @@ class ReadableSegment:
         return chunk
 
     def _damaged(self, number: int, what: str) -> CorruptSegmentError:
-        segment_id = str(self.metadata.segment_id.id)
-        position = self.table.entries[number].data_id.position
-        return CorruptSegmentError(
-            f"segment {segment_id}, chunk {number} at position {position} of its object: {what}",
-            metadata={"segmentId": segment_id, "chunk": str(number), "position": str(position)},
-        )
+        return corrupt_chunk(self.metadata.segment_id.id, number, self.table.entries[number], what)

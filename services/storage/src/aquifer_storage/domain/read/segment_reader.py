@@ -24,6 +24,15 @@ _FETCH_BYTES: Final = 1 << 20
 """The default `max.partition.fetch.bytes`."""
 
 
+def check_position_range(start_position: int, end_position: int | None) -> None:
+    """Raise `InvalidRequestError` if the range starts below 0 or ends before its start."""
+    if start_position < 0 or (end_position is not None and end_position < start_position):
+        raise InvalidRequestError(
+            f"invalid position range {start_position} to {end_position}",
+            reason=ErrorReason.INVALID_OFFSET_RANGE,
+        )
+
+
 class SegmentReader:
     """Implements the read methods of `RemoteStorageManager`."""
 
@@ -51,11 +60,7 @@ class SegmentReader:
         may_continue: bool = False,
     ) -> AsyncGenerator[memoryview, None]:
         """Yield the log's bytes of a range of positions, chunk by chunk."""
-        if start_position < 0 or (end_position is not None and end_position < start_position):
-            raise InvalidRequestError(
-                f"invalid position range {start_position} to {end_position}",
-                reason=ErrorReason.INVALID_OFFSET_RANGE,
-            )
+        check_position_range(start_position, end_position)
         segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
         if start_position == size_bytes:
@@ -70,7 +75,7 @@ class SegmentReader:
         numbers = segment.table.chunks_between(start_position, end - 1)
         wanted_end, is_bounded = end, end_position is not None and not may_continue
         if not is_bounded:
-            # Kafka names no end. Its index points up to a batch early; it reads one fetch from there.
+            # Apache Kafka names no end. Its index may point one batch early, and it reads one fetch from there.
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
             wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
         for number in numbers:

@@ -10,7 +10,6 @@ from aquifer_core.errors import CorruptSegmentError
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.ports import HeldChunks, ObjectStore
-from aquifer_storage.domain.read.chunk_cache import ChunkKey
 from aquifer_storage.domain.read.readable_segment import ReadableSegment
 
 logger = structlog.get_logger(__name__)
@@ -24,12 +23,16 @@ class StoredChunks:
     """
 
     def __init__(
-        self, objects: ObjectStore, keys: ObjectKeys, threads: CpuThreads, held: HeldChunks | None
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        threads: CpuThreads,
+        disk_cache: HeldChunks | None,
     ) -> None:
         self._objects = objects
         self._keys = keys
         self._threads = threads
-        self._held = held
+        self._disk_cache = disk_cache
 
     async def read(
         self, segment: ReadableSegment, numbers: Sequence[int]
@@ -52,8 +55,8 @@ class StoredChunks:
                 yield number, chunk
         for run in _runs(missing):
             async with aclosing(self._from_store(segment, run)) as chunks:
-                async for found in chunks:
-                    yield found
+                async for result in chunks:
+                    yield result
 
     async def hold(self, segment: ReadableSegment, numbers: Sequence[int], size_bytes: int) -> int:
         """Put the first of some chunks on disk, up to a size; returns how many, 0 when nothing is kept on disk.
@@ -61,7 +64,7 @@ class StoredChunks:
         Raises:
             CorruptSegmentError: a chunk is corrupt; also what `read` raises.
         """
-        if self._held is None:
+        if self._disk_cache is None:
             return 0
         chosen: list[int] = []
         for number in numbers:
@@ -76,17 +79,17 @@ class StoredChunks:
         return len(chosen)
 
     async def _from_disk(self, segment: ReadableSegment, number: int) -> bytes | None:
-        if self._held is None:
+        if self._disk_cache is None:
             return None
         key = segment.key(number)
-        data = await self._held.get(key)
+        data = await self._disk_cache.get(key)
         if data is None:
             return None
         try:
             return await self._verified(segment, number, data)
         except CorruptSegmentError as error:
             logger.warning("held_chunk_is_damaged", error=error.message, **error.metadata)
-            await self._held.drop(key)
+            await self._disk_cache.drop(key)
             return None
 
     async def _from_store(
@@ -105,12 +108,9 @@ class StoredChunks:
                     logger.error("chunk_is_damaged", error=error.message, **error.metadata)
                     yield number, error
                 else:
-                    self._hold(segment.key(number), data)
+                    if self._disk_cache is not None:
+                        self._disk_cache.put(segment.key(number), data)
                     yield number, chunk
-
-    def _hold(self, key: ChunkKey, data: bytes) -> None:
-        if self._held is not None:
-            self._held.put(key, data)
 
     async def _verified(self, segment: ReadableSegment, number: int, data: bytes) -> bytes:
         if not segment.is_transformed(number):
@@ -120,7 +120,11 @@ class StoredChunks:
 
 def _runs(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
     """Split ascending numbers into consecutive runs."""
-    cuts = [place for place, (one, other) in enumerate(pairwise(numbers), 1) if other != one + 1]
+    cuts = [
+        place
+        for place, (previous, number) in enumerate(pairwise(numbers), 1)
+        if number != previous + 1
+    ]
     for start, end in pairwise([0, *cuts, len(numbers)]):
         if end > start:
             yield numbers[start:end]

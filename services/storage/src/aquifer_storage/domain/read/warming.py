@@ -3,11 +3,11 @@
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
-from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.read.chunk_reader import ChunkReader
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
+from aquifer_storage.domain.read.segment_reader import check_position_range
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,11 +42,7 @@ class SegmentWarmer:
             RemoteResourceNotFoundError: the segment is not in the store.
             CorruptSegmentError: a chunk is corrupt.
         """
-        if start_position < 0 or (end_position is not None and end_position < start_position):
-            raise InvalidRequestError(
-                f"invalid position range {start_position} to {end_position}",
-                reason=ErrorReason.INVALID_OFFSET_RANGE,
-            )
+        check_position_range(start_position, end_position)
         segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
         end = size_bytes - 1 if end_position is None else min(end_position, size_bytes - 1)

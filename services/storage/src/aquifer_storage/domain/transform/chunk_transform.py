@@ -33,11 +33,9 @@ class SegmentTransform:
     """Compresses, encrypts and decodes one segment's data. CPU-bound: call its methods in threads.
 
     Attributes:
-        segment_id: the segment.
         cipher: None if the segment is not encrypted.
         envelope: the manifest's envelope; for a new copy, the one created at its start.
         codec: compression of new chunks. Stored chunks carry their own flag.
-        level: compression level.
     """
 
     segment_id: KafkaUuid
@@ -82,7 +80,9 @@ class SegmentTransform:
         """
         data_id = entry.data_id
         if data_id.is_encrypted != (self.cipher is not None):
-            raise self._damaged(number, entry, "its encryption flag contradicts the manifest")
+            raise corrupt_chunk(
+                self.segment_id, number, entry, "its encryption flag contradicts the manifest"
+            )
         opened: bytes | None = data
         if self.cipher is not None:
             position = ContentPosition(
@@ -92,7 +92,7 @@ class SegmentTransform:
         if opened is not None and data_id.is_compressed:
             opened = decompress(opened, entry.data_length_bytes)
         if opened is None:
-            raise self._damaged(number, entry, "its bytes cannot be decoded")
+            raise corrupt_chunk(self.segment_id, number, entry, "its bytes cannot be decoded")
         return opened
 
     def seal_part(self, part: BundlePart, data: bytes) -> Buffer:
@@ -113,16 +113,16 @@ class SegmentTransform:
             )
         return opened
 
-    def _damaged(self, number: int, entry: RemoteLogIndexEntry, what: str) -> CorruptSegmentError:
-        position = entry.data_id.position
-        return CorruptSegmentError(
-            f"segment {self.segment_id}, chunk {number} at position {position} of its object: {what}",
-            metadata={
-                "segmentId": str(self.segment_id),
-                "chunk": str(number),
-                "position": str(position),
-            },
-        )
+
+def corrupt_chunk(
+    segment_id: KafkaUuid, number: int, entry: RemoteLogIndexEntry, what: str
+) -> CorruptSegmentError:
+    """Return the error for a corrupt chunk."""
+    position = entry.data_id.position
+    return CorruptSegmentError(
+        f"segment {segment_id}, chunk {number} at position {position} of its object: {what}",
+        metadata={"segmentId": str(segment_id), "chunk": str(number), "position": str(position)},
+    )
 
 
 def _position_of(part: BundlePart) -> ContentPosition:

@@ -38,13 +38,7 @@ class ContentKind(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContentPosition:
-    """Position of encrypted content within its segment.
-
-    Attributes:
-        kind: chunk or index part.
-        number: its number among those.
-        is_compressed: whether it was compressed before.
-    """
+    """Identifies encrypted content within its segment or file: its kind, its number among that kind, and whether it is compressed."""
 
     kind: ContentKind
     number: int

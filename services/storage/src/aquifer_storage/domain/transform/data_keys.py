@@ -15,9 +15,20 @@ from aquifer_storage.domain.transform.envelope import (
     CIPHER,
     DATA_KEY_BYTES,
     Envelope,
+    WrappedKey,
     key_unavailable,
 )
 from aquifer_storage.domain.transform.zstd_codec import NO_CODEC
+
+
+def require_ring(ring: KeyRing | None, key: WrappedKey, what: str) -> KeyRing:
+    """Return the ring that is needed to read `what`, or raise `PreconditionError` if there is none."""
+    if ring is None:
+        raise key_unavailable(
+            key.key_id,
+            f"{what} is encrypted with key {key.key_id!r}, and this service has no key ring",
+        )
+    return ring
 
 
 class SegmentTransforms:
@@ -104,18 +115,8 @@ class SegmentTransforms:
         return await self.ring_for(segment_id, envelope).unwrap(envelope.key)
 
     def ring_for(self, segment_id: KafkaUuid, envelope: Envelope) -> KeyRing:
-        """Return the key ring.
-
-        Raises:
-            PreconditionError: no key ring is configured.
-        """
-        if self.key_ring is None:
-            raise key_unavailable(
-                envelope.key.key_id,
-                f"segment {segment_id} is encrypted with key {envelope.key.key_id!r}, "
-                "and this service has no key ring",
-            )
-        return self.key_ring
+        """Return the key ring, or raise `PreconditionError` if none is configured."""
+        return require_ring(self.key_ring, envelope.key, f"segment {segment_id}")
 
     async def close(self) -> None:
         """Cancel the work in flight."""

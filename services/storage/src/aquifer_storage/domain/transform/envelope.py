@@ -11,13 +11,7 @@ DATA_KEY_BYTES: Final = 32
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WrappedKey:
-    """A data key that only the holder of a key-encryption key can unwrap.
-
-    Attributes:
-        key_id: the key-encryption key.
-        algorithm: the provider's name for the wrapping algorithm.
-        data: the wrapped data key.
-    """
+    """A data key, wrapped by the key-encryption key `key_id`. `algorithm` is the provider's name for the wrapping."""
 
     key_id: str
     algorithm: str
@@ -26,12 +20,7 @@ class WrappedKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Envelope:
-    """Encryption parameters of a segment.
-
-    Attributes:
-        cipher: the cipher of its chunks and indexes.
-        key: the wrapped data key.
-    """
+    """The wrapped data key of a segment, and the cipher of its chunks and indexes."""
 
     key: WrappedKey
     cipher: str = CIPHER

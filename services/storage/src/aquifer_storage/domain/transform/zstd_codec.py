@@ -11,7 +11,7 @@ ZSTD: Final = "zstd"
 CODECS: Final = (NO_CODEC, ZSTD)
 DEFAULT_LEVEL: Final = 1
 MAX_LEVEL: Final = 19
-_LEAST_SAVED: Final = 32
+_MIN_SAVING_DIVISOR: Final = 32
 _SAMPLES: Final = 8
 _SAMPLE_BYTES: Final = 16 * 1024
 
@@ -39,21 +39,21 @@ def _frame(pieces: Sequence[Buffer], level: int) -> list[bytes] | None:
     compressed = [frame.compress(piece) for piece in pieces]
     compressed.append(frame.flush())
     stored_bytes = sum(len(piece) for piece in compressed)
-    return None if stored_bytes > size_bytes - size_bytes // _LEAST_SAVED else compressed
+    return None if stored_bytes > size_bytes - size_bytes // _MIN_SAVING_DIVISOR else compressed
 
 
 def _sample(pieces: Sequence[Buffer], size_bytes: int) -> bytes:
     """Sample bytes evenly across the pieces."""
-    found: list[memoryview] = []
+    samples: list[memoryview] = []
     stride, position, wanted = size_bytes // _SAMPLES, 0, 0
     for piece in pieces:
         view = memoryview(piece)
         while wanted < position + len(view):
             start = wanted - position
-            found.append(view[start : start + _SAMPLE_BYTES])
+            samples.append(view[start : start + _SAMPLE_BYTES])
             wanted += stride
         position += len(view)
-    return b"".join(found)
+    return b"".join(samples)
 
 
 def decompress(data: Buffer, size_bytes: int) -> bytes | None:

@@ -31,8 +31,8 @@ class TrashKeys:
 
     async def references(self) -> AsyncGenerator[KeyReference, None]:
         """Yields a reference for each encrypted segment."""
-        async with aclosing(in_order(self._entries.of_topic(), self._read, _AT_ONCE)) as found:
-            async for key, _, manifest in found:
+        async with aclosing(in_order(self._entries.of_topic(), self._read, _AT_ONCE)) as results:
+            async for key, _, manifest in results:
                 if manifest and manifest.encryption:
                     key_id = manifest.encryption.key.key_id
                     yield KeyReference(key_id=key_id, kind="trash", object_key=key)
@@ -52,10 +52,10 @@ class TrashKeys:
             return bool(await self._objects.replace(key, renewed, found=data))
 
         async with aclosing(in_order(self._entries.of_topic(), rewrap, _AT_ONCE)) as results:
-            return sum([each async for each in results])
+            return sum([result async for result in results])
 
     async def _read(self, entry: TrashEntry) -> tuple[str, bytes, Manifest | None]:
-        """An entry without a readable manifest cannot be restored, so it needs no key."""
+        """Reads an entry. One without a readable manifest cannot be restored, so it needs no key."""
         key = self._entries.key_of(entry)
         try:
             data = await self._objects.get(key)

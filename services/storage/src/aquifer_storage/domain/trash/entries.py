@@ -28,7 +28,7 @@ from aquifer_storage.domain.ports import ObjectStore
 
 _FOLDER: Final = INTERNAL_FOLDER + "trash/"
 _PIN: Final = "-restored"
-"""It sorts right before the entries of its segment."""
+"""The suffix of a pin, which sorts right before the entries of its segment."""
 _NAME: Final = re.compile(
     r"(?P<base>.+/(?P<start>[0-9]{20})-[\w-]{22})\.(?P<end>[0-9]{1,19})\.(?P<bytes>[0-9]{1,19})"
     r"\.(?P<deleted>[0-9]{1,19})\.(?P<keep>[0-9]{1,19})\.(?P<reason>[a-z_]+)\.(?P<cluster>[0-9a-f]{16})"
@@ -125,10 +125,10 @@ class TrashEntries:
     async def has(self, keys: SegmentKeys) -> bool:
         """Whether a segment is in the trash, or its data is pinned. It takes one request."""
         prefix = self._folder + self._stem(keys)
-        return bool([each async for each in self._objects.list_objects(prefix)])
+        return bool([info async for info in self._objects.list_objects(prefix)])
 
     async def is_live_or_trashed(self, keys: SegmentKeys) -> bool:
-        """Whether a segment has a manifest in either place. It looks in the order in which a deletion moves that."""
+        """Whether a segment has a manifest at its own key or in the trash. They are checked in the order in which a deletion moves it."""
         return await self._objects.size_bytes(keys.manifest) is not None or await self.has(keys)
 
     async def of_topic(
@@ -150,7 +150,7 @@ class TrashEntries:
         latest: TrashEntry | None = None
         async for entry in self._listed(prefix):
             if latest is not None and latest.keys == entry.keys:
-                older, newer = sorted((latest, entry), key=lambda each: each.deleted_ms)
+                older, newer = sorted((latest, entry), key=lambda attempt: attempt.deleted_ms)
                 latest = replace(newer, earlier=(*latest.earlier, self.key_of(older)))
                 continue
             if latest is not None:

@@ -144,7 +144,7 @@ class TrashPurge:
         return []
 
     async def _is_unwanted(self, entry: TrashEntry, awaits_restores: bool) -> bool | None:
-        """Judges a segment that has an object at its manifest key. Returns None if it is too early to say."""
+        """Whether a segment that has an object at its manifest key may be erased; None if it is too early to say."""
         key = entry.keys.manifest
         try:
             data = await self._objects.get(key)

@@ -31,7 +31,7 @@ _AT_ONCE: Final = 24
 """Leaves some of the store's 32 connections to readers."""
 _PAGE: Final = 500
 _AHEAD: Final = 200
-"""Segments that go on while an earlier one is slow, or while a page's entries are removed."""
+"""How many segments may be restored ahead of a slow one, or while a page's entries are removed."""
 _CLOCK_MARGIN_MS: Final = 600_000
 
 
@@ -89,16 +89,16 @@ class TrashRestore:
             async for stored in earlier:
                 yield None, stored.stored_segment()
         source = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
-        sizes = {each.key: each.size_bytes async for each in self._objects.list_objects(source)}
+        sizes = {info.key: info.size_bytes async for info in self._objects.list_objects(source)}
         entries = (
-            each
-            async for each in self._entries.of_topic(wanted.topic, wanted.topic_id)
-            if not wanted.reasons or each.reason in wanted.reasons
+            entry
+            async for entry in self._entries.of_topic(wanted.topic, wanted.topic_id)
+            if not wanted.reasons or entry.reason in wanted.reasons
         )
         attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AHEAD)
         async with aclosing(attempts):
-            async for each in attempts:
-                yield each
+            async for attempt in attempts:
+                yield attempt
 
     async def _attempt(
         self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
@@ -174,15 +174,15 @@ class TrashRestore:
 
     async def _remove(self, entries: Collection[TrashEntry]) -> None:
         """Removes the entries, and then the marks that guard no data."""
-        marks = [each.keys.manifest for each in entries if each.is_linked]
-        own = [key for each in entries for key in self._entries.all_keys_of(each)]
+        marks = [entry.keys.manifest for entry in entries if entry.is_linked]
+        own = [key for entry in entries for key in self._entries.all_keys_of(entry)]
         for keys in (own, marks):
             if keys and (failed := await self._deleter.delete(keys)):
                 raise next(iter(failed.values()))
 
 
 def _for_target(deleted: Manifest, wanted: Restoration) -> Manifest:
-    """Segment ids are never reused. The new one is derived from the old, so that a repeated restore writes the same manifest."""
+    """Returns the restored segment's manifest. Its id is new, but derived from the old, so that a repeated restore writes the same manifest."""
     old = deleted.metadata.segment_id
     partition = TopicIdPartition(
         wanted.target_topic_id, wanted.target_topic, old.topic_id_partition.partition

@@ -41,8 +41,8 @@ async def totals_of(entries: TrashEntries, topic: str) -> AsyncIterator[TrashedS
     folder = ""
     async for entry in entries.of_topic(topic):
         if (own_folder := entry.keys.log.rpartition("/")[0]) != folder:
-            for each in totals.values():
-                yield each
+            for total in totals.values():
+                yield total
             folder, totals = own_folder, {}
         if (key := (entry.reason, entry.cluster_digest)) not in totals:
             totals[key] = TrashedSegments(
@@ -54,5 +54,5 @@ async def totals_of(entries: TrashEntries, topic: str) -> AsyncIterator[TrashedS
                 kept_until_ms=entry.kept_until_ms,
             )
         totals[key].add(entry)
-    for each in totals.values():
-        yield each
+    for total in totals.values():
+        yield total

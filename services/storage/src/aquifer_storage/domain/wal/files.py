@@ -26,7 +26,8 @@ from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.key_usage import KeyReference
 from aquifer_storage.domain.ports import KeyRing, ObjectStore, PromptWriter
-from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
+from aquifer_storage.domain.transform.data_keys import require_ring
+from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey
 from aquifer_storage.domain.wal.format import (
     Footer,
     WalObject,
@@ -132,7 +133,7 @@ class WalFiles:
         return data
 
     async def _by_section(self, address: WalAddress, position: int, size: int) -> Buffer | None:
-        """None leaves the read, and the description of any damage, to the whole file."""
+        """Reads only the sections that a range touches. Returns None if the whole file should be read, which also reports any damage."""
         outline = self._outlines.get(address)
         if outline is None or (wanted := outline.range_for(position, size)) is None:
             return None
@@ -165,10 +166,10 @@ class WalFiles:
     async def scan(self, cluster_id: str) -> AsyncIterator[WalFile]:
         """Lists a cluster's files, without their partitions. A rebuild does so before its database owns the cluster."""
         await self._require_store()
-        async for each in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
-            if address := self._keys.parse(each.key):
+        async for info in self._verifying.list_objects(self._keys.of_cluster(cluster_id)):
+            if address := self._keys.parse(info.key):
                 yield WalFile(
-                    id=address.file, size_bytes=each.size_bytes, created_ms=each.modified_ms
+                    id=address.file, size_bytes=info.size_bytes, created_ms=info.modified_ms
                 )
 
     async def describe(
@@ -186,7 +187,7 @@ class WalFiles:
     async def delete(self, addresses: Sequence[WalAddress]) -> dict[WalAddress, AquiferError]:
         """Deletes files, and returns why each of the remaining ones was not deleted. Idempotent."""
         await self._require_identity()
-        by_key = {self._keys.of(each): each for each in addresses}
+        by_key = {self._keys.of(address): address for address in addresses}
         failed = await self._deleter.delete(list(by_key))
         for address in addresses:
             self._cache.forget(address)
@@ -221,10 +222,10 @@ class WalFiles:
         self._threads.close()
 
     async def _encrypted(self) -> AsyncIterator[tuple[WalAddress, WrappedKey]]:
-        async for each in self._verifying.list_objects(self._keys.root):
-            if address := self._keys.parse(each.key):
+        async for info in self._verifying.list_objects(self._keys.root):
+            if address := self._keys.parse(info.key):
                 try:
-                    footer = await self._footer(address, each.size_bytes)
+                    footer = await self._footer(address, info.size_bytes)
                 except RemoteResourceNotFoundError:
                     continue
                 if footer.key is not None:
@@ -251,12 +252,7 @@ class WalFiles:
         return WalObject(data, footer, cipher_for(footer.identity, data_key))
 
     def _ring_for(self, address: WalAddress, key: WrappedKey) -> KeyRing:
-        if self._ring is None:
-            raise key_unavailable(
-                key.key_id,
-                f"WAL file {address} is encrypted with key {key.key_id!r}, and this service has no key ring",
-            )
-        return self._ring
+        return require_ring(self._ring, key, f"WAL file {address}")
 
 
 def _check_sections(sizes: Sequence[tuple[TopicIdPartition, int]]) -> None:
@@ -289,7 +285,7 @@ async def _receive(
 
 
 def _same_content(left: WalObject, right: WalObject) -> bool:
-    partitions, others = ([s.partition for s in each.footer.sections] for each in (left, right))
+    partitions, others = ([s.partition for s in file.footer.sections] for file in (left, right))
     return partitions == others and all(
         bytes(left.section(index)) == bytes(right.section(index)) for index in range(len(others))
     )

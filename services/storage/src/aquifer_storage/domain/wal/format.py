@@ -69,7 +69,7 @@ class Footer:
                 f"cannot read {size} bytes at {position} of WAL file {self.identity}, which has {end}"
             )
         first, last = (
-            bisect_right(self.sections, at, key=lambda each: each.position)
+            bisect_right(self.sections, at, key=lambda section: section.position)
             for at in (position, position + size - 1)
         )
         return range(first - 1, last)
@@ -89,11 +89,10 @@ class WalObject:
         indexes = self.footer.covering(position, size)
         if self.cipher is None:
             data = memoryview(self.data)
-            for each in (
-                () if self.is_verified else self.footer.sections[indexes.start : indexes.stop]
-            ):
-                if crc32c(data[each.position : each.position + each.size]) != each.crc:
-                    raise self._corrupt_section(each)
+            touched = self.footer.sections[indexes.start : indexes.stop]
+            for section in () if self.is_verified else touched:
+                if crc32c(data[section.position : section.position + section.size]) != section.crc:
+                    raise self._corrupt_section(section)
             return data[position : position + size]
         sections = [self.section(index) for index in indexes]
         start = position - self.footer.sections[indexes[0]].position

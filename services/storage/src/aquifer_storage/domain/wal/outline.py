@@ -26,13 +26,13 @@ class Outline:
         sections = stored.footer.sections
         self.asked_bytes = 0
         self._cipher = stored.cipher
-        self._crcs = array("I", [each.crc for each in sections])
-        self._positions = array("I", [each.position for each in sections])
+        self._crcs = array("I", [section.crc for section in sections])
+        self._positions = array("I", [section.position for section in sections])
         self._positions.append(sections[-1].position + sections[-1].size)
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate."""
+        """An estimate of the outline's memory."""
         return _OVERHEAD_BYTES + _SECTION_BYTES * len(self._crcs)
 
     def range_for(self, position: int, size: int) -> slice | None:

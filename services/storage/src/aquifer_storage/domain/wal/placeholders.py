@@ -23,21 +23,21 @@ async def read_placeholders(
         CorruptDataError: Its footer is corrupt.
     """
     footer, corrupt = await files.describe(address, verify=True)
-    size = sum(each.size for each in footer.sections)
+    size = sum(section.size for section in footer.sections)
     whole = None if corrupt else memoryview(await files.read(address, 0, size))
-    found = []
-    for each in footer.sections:
+    sections = []
+    for section in footer.sections:
         placeholders = b""
-        if each.partition not in corrupt:
+        if section.partition not in corrupt:
             data = (
-                await files.read(address, each.position, each.size)
+                await files.read(address, section.position, section.size)
                 if whole is None
-                else whole[each.position : each.position + each.size]
+                else whole[section.position : section.position + section.size]
             )
             with suppress(CorruptDataError):
-                placeholders = _placeholders(data, address.file, each.position)
-        found.append((each.partition, placeholders))
-    return found
+                placeholders = _placeholders(data, address.file, section.position)
+        sections.append((section.partition, placeholders))
+    return sections
 
 
 def _placeholders(section: Buffer, file: WalFileId, start: int) -> bytes:

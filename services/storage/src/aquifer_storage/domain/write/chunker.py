@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.errors import CorruptRecordError, ErrorReason, InvalidRequestError
-from aquifer_core.formats.batches.batch_layout import CODEC_MASK
+from aquifer_core.formats.batches.batch_layout import CODEC_MASK, Field
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import (
     BATCH_HEADER_BYTES,
@@ -60,7 +60,7 @@ class Chunker:
         self._position = 0
         self._last_offset = metadata.start_offset - 1
         self._chunk: Chunk | None = None
-        self._cut_batch = bytearray()
+        self._partial_batch = bytearray()
 
     def feed(self, piece: Buffer) -> Iterator[Chunk]:
         """Take the next bytes of the log and yield the chunks that they complete.
@@ -73,11 +73,11 @@ class Chunker:
         if not view.readonly:
             view = memoryview(bytes(view))
         start = 0
-        if self._cut_batch:
-            start = self._extend_cut_batch(view)
+        if self._partial_batch:
+            start = self._extend_partial_batch(view)
             if self._missing_bytes():
                 return
-            joined, self._cut_batch = self._cut_batch, bytearray()
+            joined, self._partial_batch = self._partial_batch, bytearray()
             yield from self._take(memoryview(joined).toreadonly())
         yield from self._take(view[start:])
 
@@ -87,35 +87,37 @@ class Chunker:
         Raises:
             CorruptRecordError: the log ends inside a batch.
         """
-        if self._cut_batch:
-            raise self._corrupt(f"the log ends {len(self._cut_batch)} bytes into a record batch")
+        if self._partial_batch:
+            raise self._corrupt(
+                f"the log ends {len(self._partial_batch)} bytes into a record batch"
+            )
         chunk, self._chunk = self._chunk, None
         return chunk
 
-    def _extend_cut_batch(self, view: memoryview) -> int:
+    def _extend_partial_batch(self, view: memoryview) -> int:
         """Extend the partial batch; returns the number of bytes consumed."""
         start = 0
         while start < len(view) and (missing := self._missing_bytes()):
             taken = view[start : start + missing]
-            self._cut_batch += taken
+            self._partial_batch += taken
             start += len(taken)
             self._check_claimed_size()
         return start
 
     def _missing_bytes(self) -> int:
         """Bytes needed to complete the partial batch, or first its header."""
-        have = len(self._cut_batch)
+        have = len(self._partial_batch)
         if have < BATCH_HEADER_BYTES:
             return BATCH_HEADER_BYTES - have
         return max(0, self._claimed_size_bytes() - have)
 
     def _claimed_size_bytes(self) -> int:
-        (length,) = _LENGTH.unpack_from(self._cut_batch, _LENGTH_POSITION)
+        (length,) = _LENGTH.unpack_from(self._partial_batch, _LENGTH_POSITION)
         return LOG_OVERHEAD_BYTES + int(length)
 
     def _check_claimed_size(self) -> None:
         """Reject a batch longer than the log before allocating memory for it."""
-        if len(self._cut_batch) < BATCH_HEADER_BYTES:
+        if len(self._partial_batch) < BATCH_HEADER_BYTES:
             return
         claimed = self._claimed_size_bytes()
         if claimed > self._metadata.segment_size_bytes - self._position:
@@ -126,7 +128,7 @@ class Chunker:
         run_start = end = 0
         for header, start, end in self._headers(view):
             chunk = self._chunk_for(header, run_start)
-            if header[5] & CODEC_MASK:
+            if header[Field.ATTRIBUTES] & CODEC_MASK:
                 chunk.compressed_bytes += end - start
             if chunk.size_bytes + end - run_start >= self._chunk_size_bytes:
                 chunk.append(view[run_start:end])
@@ -136,7 +138,7 @@ class Chunker:
         if self._chunk is not None and end > run_start:
             self._chunk.append(view[run_start:end])
         self._position += end
-        self._cut_batch += view[end:]
+        self._partial_batch += view[end:]
         self._check_claimed_size()
 
     def _headers(self, view: memoryview) -> Iterator[tuple[BatchHeader, int, int]]:
@@ -149,17 +151,20 @@ class Chunker:
             raise self._corrupt(error.message) from error
 
     def _chunk_for(self, header: BatchHeader, run_start: int) -> Chunk:
-        first, last = header[0], header[0] + header[6]
+        first, last = (
+            header[Field.BASE_OFFSET],
+            header[Field.BASE_OFFSET] + header[Field.LAST_OFFSET_DELTA],
+        )
         self._check_offsets(first, last)
         chunk = self._chunk
         if chunk is None:
             chunk = self._chunk = Chunk(
                 position=self._position + run_start,
                 first_offset=first,
-                first_timestamp_ms=header[7],
+                first_timestamp_ms=header[Field.BASE_TIMESTAMP],
             )
         chunk.last_offset = self._last_offset = last
-        chunk.max_timestamp_ms = max(chunk.max_timestamp_ms, header[8])
+        chunk.max_timestamp_ms = max(chunk.max_timestamp_ms, header[Field.MAX_TIMESTAMP])
         return chunk
 
     def _check_offsets(self, first: int, last: int) -> None:

@@ -143,7 +143,7 @@ class LogPipeline:
 
     async def _encode(self, number: int, chunk: Chunk) -> _EncodedChunk:
         stored, crc = await self._threads.run(self._encode_in_thread, number, chunk)
-        chunk.pieces = []  # their memory is needed
+        chunk.pieces = []  # frees the original bytes, which the budget no longer covers
         return _EncodedChunk(chunk=chunk, stored=stored, crc32c=crc)
 
     def _encode_in_thread(self, number: int, chunk: Chunk) -> tuple[StoredChunk, int]:

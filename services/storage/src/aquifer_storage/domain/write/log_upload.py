@@ -15,7 +15,7 @@ from aquifer_storage.domain.ports import ObjectStore, ObjectUpload, Written
 from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.write.stored_bytes import is_stored
 
-# The tag of the last sealed chunk, which no two copies share.
+# An encrypted log ends with the authentication tag of its last chunk, which no two copies share.
 _END_BYTES: Final = 16
 
 
@@ -43,13 +43,13 @@ class LogUpload:
         replaces: bool = True,
         is_copied: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """Initialize.
+        """Prepare the upload.
 
         Args:
             max_size_bytes: upper bound of the object's size.
             budget: memory budget shared by all uploads.
             speed: decides how many parts are in flight, unless the options fix that.
-            replaces: whether an object of the same size, left by a copy before, has the same bytes.
+            replaces: whether an earlier copy's object of the same size has the same bytes, so that overwriting it is safe.
             is_copied: called if the object exists, to check whether that copy finished. None means
                 that it did not.
         """
@@ -85,14 +85,14 @@ class LogUpload:
         try:
             await self._tasks.__aexit__(kind, error, traceback)
         except BaseExceptionGroup as group:
-            raise _first(group) from group
+            raise _most_informative(group) from group
         finally:
             if self._buffer is not None:
                 self._budget.release(self._buffer)
                 self._buffer = None
 
     async def make_room(self) -> None:
-        """Have a buffer that is not full; waits while the budget is spent or too many parts are in progress.
+        """Wait until there is a buffer with free space, which needs budget and a slot for the previous part.
 
         Call it before receiving bytes, so that none are held while waiting.
         """
@@ -189,10 +189,10 @@ class LogUpload:
         self._slots.release()
 
 
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def _most_informative(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the most informative error, preferring Aquifer's and unwrapping groups."""
     flat = [
-        _first(error) if isinstance(error, BaseExceptionGroup) else error
+        _most_informative(error) if isinstance(error, BaseExceptionGroup) else error
         for error in group.exceptions
     ]
     ours = [error for error in flat if isinstance(error, AquiferError)]

@@ -1,7 +1,7 @@
 """Deletes the objects of a segment, on proof that Aquifer wrote them.
 
 Metadata may describe segments of another plugin, and Aiven's plugin stores `.log` and `.indexes` under exactly our keys. The proof is an
-object's stamp or, for unstamped objects (written by the first release, or copied without their metadata), our manifest beside them.
+object's stamp or, for unstamped objects (written by release 0.1.0, or copied without their metadata), our manifest beside them.
 """
 
 from typing import Final
@@ -17,7 +17,7 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 logger = structlog.get_logger(__name__)
 
 SWEEP_REASON: Final = "left over"
-"""Reason in the sweep's marks. They prove nothing: the first release also wrote them beside other programs' objects."""
+"""The reason in the sweep's markers. They prove nothing: release 0.1.0 also wrote them beside other programs' objects."""
 
 
 class SegmentDeleter:
@@ -42,7 +42,7 @@ class SegmentDeleter:
                 stamps[key] = await self._objects.is_stamped(key)
         unstamped = [key for key, is_stamped in stamps.items() if is_stamped is False]
         if not unstamped:
-            # The manifest twice: a concurrent copy or rewrap may write it after its first deletion.
+            # The manifest is deleted twice: a concurrent copy or rewrap may write it after its first deletion.
             await self._objects.delete([*keys.all, keys.manifest])
             return any(stamps.values())
         if not await has_our_manifest(self._objects, keys):

@@ -42,9 +42,9 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 logger = structlog.get_logger(__name__)
 
 _BUSY_RETRY_MS = 1_000
-_LOOK_LATER_MAX_BYTES = 16 << 20
+_SKIP_LOOKUP_MAX_BYTES = 16 << 20
 _MAX_RETURNED_CHUNKS = 8192  # about 650 KB, well below the message limit
-_OTHER_COPY_LOOKS = 10
+_OTHER_COPY_POLLS = 10
 _OTHER_COPY_PAUSE_S = 0.3
 
 
@@ -92,7 +92,7 @@ class SegmentWriter:
     def room(
         self, metadata: RemoteLogSegmentMetadata, small_bytes: int
     ) -> AbstractAsyncContextManager[None]:
-        """Hold budget for a copy's memory other than buffers: its small parts and one chunk.
+        """Hold budget for a copy's memory other than buffers: its indexes and other small parts, and one chunk.
 
         After the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
         """
@@ -110,8 +110,8 @@ class SegmentWriter:
         _check_size(metadata, data.log_segment)
         check_indexes(metadata, data)
         async with self._locks.hold(metadata.segment_id):
-            looks_first = not self._may_look_later(metadata)
-            copied = await self._manifests.find(metadata) if looks_first else None
+            needs_lookup = not self._may_skip_lookup(metadata)
+            copied = await self._manifests.find(metadata) if needs_lookup else None
             if copied is None:
                 return await self._copy(metadata, data)
             await _drain(data.log_segment)
@@ -129,22 +129,22 @@ class SegmentWriter:
         async with self._locks.hold(metadata.segment_id):
             self._manifests.forget(metadata)
             is_kept = self._trash is not None and await self._trash.keep(metadata)
-            found = is_kept or await self._deleter.delete(keys)
+            was_ours = is_kept or await self._deleter.delete(keys)
         logger.info(
-            "segment_deleted", segment_id=str(metadata.segment_id), found=found, in_trash=is_kept
+            "segment_deleted", segment_id=str(metadata.segment_id), found=was_ours, in_trash=is_kept
         )
-        return found
+        return was_ours
 
     async def close(self) -> None:
         """Wait for the cleanup of failed copies; each has a deadline."""
         await self._cleanups.drain()
 
-    def _may_look_later(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        """Whether a conditional write of the log is enough to detect an earlier copy.
+    def _may_skip_lookup(self, metadata: RemoteLogSegmentMetadata) -> bool:
+        """Whether to skip the lookup of the manifest, and let the conditional write of the log detect an earlier copy.
 
         A repeated copy then uploads needlessly, so the log must be small, and copies must be byte-identical.
         """
-        largest_bytes = min(_LOOK_LATER_MAX_BYTES, self._options.single_put_max_bytes)
+        largest_bytes = min(_SKIP_LOOKUP_MAX_BYTES, self._options.single_put_max_bytes)
         return metadata.segment_size_bytes <= largest_bytes and self._transforms.is_identity(
             metadata.topic_id_partition.topic
         )
@@ -153,21 +153,21 @@ class SegmentWriter:
         keys = self._keys.of(metadata)
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         transform = await self._transforms.begin(metadata)
-        looks_later = self._may_look_later(metadata)
-        most_chunks = metadata.segment_size_bytes // topic.chunk_size_bytes + 1
-        most_bytes = metadata.segment_size_bytes + most_chunks * transform.overhead_bytes
+        skipped_lookup = self._may_skip_lookup(metadata)
+        max_chunks = metadata.segment_size_bytes // topic.chunk_size_bytes + 1
+        max_bytes = metadata.segment_size_bytes + max_chunks * transform.overhead_bytes
         pipeline = LogPipeline(
             metadata, transform, topic.chunk_size_bytes, self._threads, self.budget
         )
         upload = LogUpload(
             self._objects,
             keys.log,
-            most_bytes,
+            max_bytes,
             self.budget,
             self._options,
             speed=self._speed,
             replaces=transform.is_identity,
-            is_copied=partial(self._is_copied, metadata) if looks_later else None,
+            is_copied=partial(self._is_copied, metadata) if skipped_lookup else None,
         )
         try:
             async with copy_deadline(self._options.copy_timeout_s):
@@ -193,10 +193,10 @@ class SegmentWriter:
 
     async def _wait_for_other(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest:
         """Wait for another process's copy of the segment, and return its manifest."""
-        for _ in range(_OTHER_COPY_LOOKS):
-            found = await self._manifests.find(metadata)
-            if found is not None:
-                return found
+        for _ in range(_OTHER_COPY_POLLS):
+            manifest = await self._manifests.find(metadata)
+            if manifest is not None:
+                return manifest
             await asyncio.sleep(_OTHER_COPY_PAUSE_S)
         raise ConcurrentUpdateError(
             f"another copy of segment {metadata.segment_id} is in progress or has failed; delete"
@@ -207,10 +207,10 @@ class SegmentWriter:
         return await self._manifests.find(metadata) is not None
 
     async def _check_stored_size(self, key: str, expected_bytes: int) -> None:
-        found = await self._objects.size_bytes(key)
-        if found != expected_bytes:
+        stored_bytes = await self._objects.size_bytes(key)
+        if stored_bytes != expected_bytes:
             raise RemoteStorageUnavailableError(
-                f"{expected_bytes} bytes were written to {key}, but the store has {found}",
+                f"{expected_bytes} bytes were written to {key}, but the store has {stored_bytes}",
                 retry_after_ms=_BUSY_RETRY_MS,
             )
 
@@ -220,12 +220,12 @@ class SegmentWriter:
         A deletion removes the manifest, the log, then the manifest again, so if it missed this manifest the
         log is gone. Another copy's cleanup never deletes a log that has a manifest.
         """
-        if await self._is_withdrawn(copied.keys):
+        if await self._withdraw_if_log_missing(copied.keys):
             raise ConcurrentUpdateError(
                 f"segment {copied.manifest.metadata.segment_id} was deleted while it was copied; copy with a new segment id"
             )
 
-    async def _is_withdrawn(self, keys: SegmentKeys) -> bool:
+    async def _withdraw_if_log_missing(self, keys: SegmentKeys) -> bool:
         """Delete a manifest whose log is missing; returns whether it was."""
         if await self._objects.size_bytes(keys.log) is not None:
             return False
@@ -240,6 +240,7 @@ class SegmentWriter:
         table: RemoteLogIndex,
         transform: SegmentTransform,
     ) -> StoredManifest:
+        """Write the index bundle, and then the manifest, which makes the segment count as copied."""
         if index_bytes(data) <= self._options.manifest_bundle_max_bytes:
             bundle = build_bundle(metadata, data, table, transform)
         else:
@@ -304,7 +305,7 @@ class SegmentWriter:
                 if await self._manifests.abandon(keys, "copy failed"):
                     await self._objects.delete((keys.log, keys.indexes))
                 else:  # possibly written by this copy, which has not checked yet
-                    await self._is_withdrawn(keys)
+                    await self._withdraw_if_log_missing(keys)
         except Exception as error:  # the copy's own error is the one to raise
             logger.warning(
                 "segment_clean_up_failed", segment_id=str(metadata.segment_id), error=repr(error)

@@ -22,8 +22,8 @@ async def is_stored(objects: _Readable, key: str, data: Buffer) -> bool:
     pieces = [view[at : at + _COMPARED_BYTES] for at in range(0, len(view), _COMPARED_BYTES)]
     stored = objects.read(key, 0, [len(piece) for piece in pieces])
     try:
-        async with aclosing(stored) as found:
+        async with aclosing(stored):
             waiting = iter(pieces)
-            return all([piece == next(waiting) async for piece in found])
+            return all([piece == next(waiting) async for piece in stored])
     except RemoteResourceNotFoundError:
         return False
