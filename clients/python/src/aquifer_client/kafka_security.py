@@ -5,6 +5,8 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from aquifer_core.text._jaas import parse_login_module
+
 from aquifer_client.kafka_oauth.login import ENDPOINT, METHOD, OAuthLogin
 from aquifer_client.kafka_tls import stores
 from aquifer_client.kafka_tls.handshake import Handshake
@@ -44,9 +46,6 @@ _OAUTH_HANDLER: Final = re.compile(
 _OAUTH: Final = "OAUTHBEARER"
 _OTHER_MECHANISMS: Final = ("sasl.kerberos.", "sasl.oauthbearer.")
 _MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-_JAAS_OPTION: Final = re.compile(
-    r"""([\w.]+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;"']+))"""
-)
 
 
 def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
@@ -129,10 +128,13 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
 
 
 def _take_jaas_options(unused: dict[str, str]) -> dict[str, str]:
-    return {
-        name: bare or re.sub(r"\\(.)", r"\1", quoted)
-        for name, _, quoted, bare in _JAAS_OPTION.findall(unused.pop("sasl.jaas.config", ""))
-    }
+    text = unused.pop("sasl.jaas.config", "")
+    try:
+        # Releases up to 0.4.0 accepted a line without its semicolon.
+        module = parse_login_module(text if ";" in text else f"{text};") if text.strip() else None
+    except ValueError as error:
+        raise invalid("sasl.jaas.config", f"is not valid: {error}") from None
+    return dict(module.options) if module else {}
 
 
 def _uses_oauth(unused: Mapping[str, str]) -> bool:

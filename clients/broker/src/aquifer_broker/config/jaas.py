@@ -1,7 +1,9 @@
-"""Parses `sasl.jaas.config`. Errors never quote the value, which contains passwords."""
+"""Checks a listener's `sasl.jaas.config`. Errors never quote the value, which contains passwords."""
 
 import re
 from typing import Final
+
+from aquifer_core.text._jaas import parse_login_module
 
 TRUST_OPTIONS: Final = tuple(
     f"ssl.truststore.{part}" for part in ("location", "password", "type", "certificates")
@@ -9,17 +11,11 @@ TRUST_OPTIONS: Final = tuple(
 """With these options of OAUTHBEARER, the broker verifies the identity provider."""
 
 _MODULES: Final = {"PLAIN": "plain.Plain", "OAUTHBEARER": "oauthbearer.OAuthBearer"}
-# With the others, a Kafka broker gets a token for itself.
+# The options besides `TRUST_OPTIONS` are accepted but unused: with them, a Kafka broker gets a token for itself.
 _OAUTH_OPTION: Final = re.compile(
     "|".join(map(re.escape, TRUST_OPTIONS))
     + r"|clientId|clientSecret|scope|(extension_|unsecuredLogin).+"
 )
-_COMMENT: Final = r"/\*.*?\*/|//[^\n]*"
-_TOKEN: Final = re.compile(
-    rf"""\s+|{_COMMENT}|("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[\w.$@-]+|[=;])""", re.DOTALL
-)
-_FLAGS: Final = ("required", "requisite", "sufficient", "optional")
-_ESCAPES: Final = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
 
 
 def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
@@ -30,18 +26,11 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
     """
     kind = _MODULES.get(mechanism, "scram.Scram")
     module = f"org.apache.kafka.common.security.{kind}LoginModule"
-    tokens = _tokens(text)
-    if len(tokens) < 2 or tokens[0] != module or tokens[1].lower() not in _FLAGS:
+    parsed = parse_login_module(text)
+    if parsed.name != module:
         raise ValueError(f"it must start with `{module} required`")
-    if tokens[-1] != ";" or tokens.count(";") > 1:
-        raise ValueError(
-            "it must have one semicolon, at its end; to continue a line, make a backslash its last character"
-        )
     options: dict[str, str] = {}
-    for number, start in enumerate(range(2, len(tokens) - 1, 3), start=1):
-        if tokens[start + 1] != "=" or tokens[start + 2] in ("=", ";"):
-            raise ValueError(f'option {number} must have the form name="value"')
-        name, value = _unquote(tokens[start]), _unquote(tokens[start + 2])
+    for number, (name, value) in enumerate(parsed.options, start=1):
         _check_name(number, name, mechanism)
         if re.search(r"\$\{\w+:.*\}", value):
             remedy = (
@@ -64,28 +53,3 @@ def _check_name(number: int, name: str, mechanism: str) -> None:
             )
     elif not is_user and name not in ("username", "password"):
         raise ValueError(f"option {number} must be username, password or, for PLAIN, user_<name>")
-
-
-def _tokens(text: str) -> list[str]:
-    tokens, position = [], 0
-    while position < len(text):
-        match = _TOKEN.match(text, position)
-        if match is None:
-            raise ValueError(
-                f"character {position + 1} is unexpected; put each value in straight double quotes"
-            )
-        if match[1]:
-            tokens.append(match[1])
-        position = match.end()
-    return tokens
-
-
-def _unquote(token: str) -> str:
-    """Applies the escapes of Java's `StreamTokenizer`."""
-
-    def unescape(match: re.Match[str]) -> str:
-        return chr(int(match[1], 8)) if match[1] else _ESCAPES.get(match[2], match[2])
-
-    if token[0] not in "\"'":
-        return token
-    return re.sub(r"\\(?:([0-3][0-7]{2}|[0-7]{1,2})|(.))", unescape, token[1:-1])

@@ -13,6 +13,7 @@ from typing import Final
 from aquifer_broker.security.users import read_users
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import format_properties
+from aquifer_core.text._jaas import format_login_module
 from aquifer_rpc.auth.identities import Identities, Role, token_digest
 from aquifer_rpc.auth.tokens import read_lines
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
@@ -134,11 +135,10 @@ class Credentials:
     def write_client_files(self, bootstrap: str) -> None:
         """Writes the configuration files of Kafka clients and of the plugin."""
         servers = {"bootstrap.servers": bootstrap}
-        login = (
-            f'username="{_ADMIN}" password={json.dumps(self.password(_ADMIN), ensure_ascii=False)}'
-        )
+        module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+        login = {"username": _ADMIN, "password": self.password(_ADMIN)}
         java = _SASL | {
-            "sasl.jaas.config": f"org.apache.kafka.common.security.scram.ScramLoginModule required {login};",
+            "sasl.jaas.config": format_login_module(module, login),
             "ssl.truststore.type": "PEM",
             "ssl.truststore.location": str(self.ca_file),
         }
