@@ -1,11 +1,9 @@
 """Listeners with the stores that keytool writes."""
 
-import os
 import re
 import ssl
 import subprocess
 import tempfile
-from pathlib import Path
 
 import pytest
 from aquifer_broker.protocol.tls import ListenerTls
@@ -64,8 +62,8 @@ def values(tmp_path):
 
 
 @pytest.mark.parametrize("key_password", [STORE_PASSWORD, KEY_PASSWORD], ids=["shared", "own"])
-async def test_the_printed_command_converts_jks_stores(start_broker, tmp_path, key_password):
-    """The key store also has the CA, as in Kafka's manual. Each type is wrong before or after."""
+async def test_jks_stores(start_broker, tmp_path, key_password):
+    """The key store also has the CA, as in Kafka's manual. The type of the trust store is wrong, and its content decides."""
     folder = tmp_path / "our stores"
     folder.mkdir()
     (folder / "ca.pem").write_bytes(OURS.certificate)
@@ -86,22 +84,10 @@ async def test_the_printed_command_converts_jks_stores(start_broker, tmp_path, k
         "ssl.keystore.type": "JKS",
         "ssl.truststore.type": "PKCS12",
     }
-    search = os.pathsep.join([str(Path(require_program("keytool")).parent), *os.get_exec_path()])
-    for key in ("ssl.keystore.location", "ssl.truststore.location"):
-        with pytest.raises(InvalidConfigurationError, match=f"set {key} to the new") as raised:
-            await start_broker(**properties)
+    for key in ("ssl.keystore.password", "ssl.truststore.password", "ssl.key.password"):
+        with pytest.raises(InvalidConfigurationError, match=f"check {key}") as raised:
+            ListenerTls((properties | {key: "s3cret-mistyped"}).get)
         assert "s3cret" not in str(raised.value)
-        subprocess.run(  # noqa: ASYNC221
-            ["sh", "-c", re.search("`(.*)`", str(raised.value))[1]],
-            env=os.environ | {"STORE_PASSWORD": STORE_PASSWORD, "PATH": search},
-            input=f"{key_password}\n".encode(),
-            check=True,
-            capture_output=True,
-            timeout=120,
-        )
-        properties[key] += ".p12"
-        if "remove ssl.key.password" in str(raised.value):
-            del properties["ssl.key.password"]
     port = (await start_broker(**properties)).port("SSL")
     async with KafkaWire(port, tls=client_of(OURS, tmp_path)) as wire:
         assert await is_served(wire)
@@ -175,7 +161,7 @@ def test_the_key_reaches_the_disk_only_encrypted_and_briefly(values, tmp_path, m
     [
         ("ssl.keystore.password", "s3cret", "check ssl.keystore.password"),
         ("ssl.truststore.password", "", "check ssl.truststore.password"),
-        ("ssl.keystore.location", "trust.p12", "a key with its certificate"),
+        ("ssl.keystore.location", "trust.p12", "has no key with a certificate"),
         ("ssl.key.password", "s3cret", "remove ssl.key.password"),
         ("aquifer.ssl.key.location", "trust.p12", "aquifer.ssl.key.location"),
         ("aquifer.ssl.keystore.password.file", "trust.p12", "remove one"),

@@ -236,7 +236,7 @@ def _check_tls(
 ) -> PrincipalMapper:
     for key in ("ssl.keystore.type", "ssl.truststore.type"):
         if values[key].upper() not in ("PEM", "PKCS12", "JKS", "JCEKS"):
-            raise invalid(key, "convert the store to PEM or PKCS12, and set the type to that")
+            raise invalid(key, "use a PEM, PKCS12 or JKS store, and set the type to that")
     if not {"TLSv1.2", "TLSv1.3"} & set(values["ssl.enabled.protocols"]):
         raise invalid("ssl.enabled.protocols", "include TLSv1.2 or TLSv1.3")
     try:

@@ -24,7 +24,7 @@ LISTENER_DEFINITIONS: Final = (
         "ssl.keystore.location",
         _S,
         None,
-        "PEM or PKCS12 file with the private key and certificate chain of TLS listeners.",
+        "PEM, PKCS12 or JKS file with the private key and certificate chain of TLS listeners.",
     ),
     define(
         "aquifer.ssl.key.location",
@@ -32,12 +32,18 @@ LISTENER_DEFINITIONS: Final = (
         None,
         "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
     ),
-    define("ssl.key.password", _S, None, "Password of a private key in PEM.", sensitive=True),
+    define(
+        "ssl.key.password",
+        _S,
+        None,
+        "Password of the private key in a PEM or JKS file.",
+        sensitive=True,
+    ),
     define(
         "ssl.truststore.location",
         _S,
         None,
-        "PEM or PKCS12 file with the CA certificates used to verify clients and other brokers.",
+        "PEM, PKCS12 or JKS file with the CA certificates that verify clients and other brokers.",
     ),
     *(
         definition
@@ -47,16 +53,20 @@ LISTENER_DEFINITIONS: Final = (
                 f"ssl.{store}.type",
                 _S,
                 "PEM",
-                "`PEM`, `PKCS12` or `JKS`. The file's content decides, and must be PEM or PKCS12.",
+                "`PEM`, `PKCS12` or `JKS`. The broker detects the actual format from the file.",
             ),
             define(
-                f"ssl.{store}.password", _S, None, f"Password of a PKCS12 {name}.", sensitive=True
+                f"ssl.{store}.password",
+                _S,
+                None,
+                f"Password of a PKCS12 or JKS {name}.",
+                sensitive=True,
             ),
             define(
                 f"aquifer.ssl.{store}.password.file",
                 _S,
                 None,
-                f"File with that password, instead of `ssl.{store}.password`. It is read whenever the store is.",
+                f"File that holds `ssl.{store}.password`. It is reloaded with the {name}.",
             ),
         )
     ),

@@ -3,6 +3,7 @@
 import base64
 import ssl
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,10 +11,11 @@ import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.files import TlsFiles
 
-from aquifer_broker.protocol.key_stores import KeyStores
+from aquifer_broker.protocol.key_stores import KEY_LOCATION, KeyStores, read_key_stores
 
 logger = structlog.get_logger(__name__)
 
+_RELOAD_INTERVAL_S: Final = 5.0
 _KEYSTORE: Final = "ssl.keystore.location"
 _TRUSTSTORE: Final = "ssl.truststore.location"
 _CLIENT_AUTH: Final = "ssl.client.auth"
@@ -32,87 +34,79 @@ class ListenerTls:
     previous ones stay in use (`TlsFiles`).
 
     Attributes:
-        interval_s: minimum interval between checks of the files.
-        context: for accepted connections.
+        context: The context for accepted connections.
     """
 
-    def __init__(self, value: Callable[[str], Any], *, interval_s: float = 5.0) -> None:
+    def __init__(self, value: Callable[[str], Any]) -> None:
         """Reads the files that the `ssl.*` keys name, which `value` looks up.
 
         Raises:
             InvalidConfigurationError: a key is missing, or a file is missing or cannot be used.
         """
-        self.interval_s = interval_s
         keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
         enabled = value("ssl.enabled.protocols") or _VERSIONS
         self._versions = [version for name, version in _VERSIONS.items() if name in enabled]
         self._checks_host_name = value("ssl.endpoint.identification.algorithm") != ""
         self._verify_mode = _MODES[value(_CLIENT_AUTH) or "none"]
         truststore = _truststore(value(_TRUSTSTORE), self._verify_mode)
-        self._stores = KeyStores(keystore, truststore, value)
+        key = Path(value(KEY_LOCATION) or keystore)
+        self._keystore = keystore
         try:
             self._files = TlsFiles(
                 authorities=truststore,
                 certificates=keystore,
-                key=self._stores.key,
-                read=self._stores.read,
-                interval_s=interval_s,
+                key=key,
+                read=partial(read_key_stores, keystore, key, truststore, value),
+                interval_s=_RELOAD_INTERVAL_S,
             )
-            self._made_of = self._files.material
-            self._newest, self._newest_client = self._made(), self._make_client_context()
+            self._build_contexts()
         except (InvalidConfigurationError, OSError, ValueError) as error:
             raise InvalidConfigurationError(
                 f"the files of the SSL listener cannot be used: {error}",
                 metadata={"key": _KEYSTORE, "value": str(keystore)},
             ) from error
         self._refused = False
-        self.context: ssl.SSLContext = _ReloadingContext(lambda: self._newest)
+        self.context: ssl.SSLContext = _ReloadingContext(lambda: self._server_context)
 
     @property
     def certificate(self) -> bytes:
         """The broker's own certificate, in DER."""
-        _, _, rest = (self._made_of.certificates or b"").partition(b"CERTIFICATE-----")
+        _, _, rest = (self._stores.certificates or b"").partition(b"CERTIFICATE-----")
         return base64.b64decode(rest.partition(b"-----")[0])
 
     def client_context(self) -> ssl.SSLContext:
         """The context for a new connection to another broker: the same certificate, and the truststore or else the system's CAs."""
-        return self._newest_client
+        return self._client_context
 
     async def look(self) -> None:
-        """Reload changed files for subsequent connections. Never raises."""
+        """Reloads changed files for subsequent connections. Never raises."""
         self._files.look()
-        material = self._files.material
-        if material is self._made_of:
+        if self._files.material is self._stores:
             return
         try:
-            self._newest, self._newest_client = self._made(), self._make_client_context()
-        except (OSError, ValueError) as error:
+            self._build_contexts()
+        except (InvalidConfigurationError, OSError, ValueError) as error:
             # The files changed again, or the key is too weak; retry at the next check.
             if not self._refused:
-                logger.warning(
-                    "tls_files_refused", files=[str(self._stores.keystore)], error=str(error)
-                )
+                logger.warning("tls_files_refused", files=[str(self._keystore)], error=str(error))
             self._refused = True
             return
-        self._made_of = material
         self._refused = False
 
-    def _make_client_context(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(**self._stores.trust(self._files.material))
-        self._stores.load_identity(context, self._files.material)
-        context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
-        context.check_hostname = self._checks_host_name
-        return context
-
-    def _made(self) -> ssl.SSLContext:
-        material = self._files.material
-        context = ssl.create_default_context(
-            ssl.Purpose.CLIENT_AUTH, **self._stores.trust(material)
+    def _build_contexts(self) -> None:
+        """Replaces both contexts with ones for the files last read, or neither if that fails."""
+        stores = self._files.material
+        assert isinstance(stores, KeyStores)
+        trust = stores.trust
+        server = ssl.create_default_context(
+            ssl.Purpose.CLIENT_AUTH, cafile=trust.location or None, cadata=trust.pem or None
         )
-        self._stores.load_identity(context, material)
-        context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
-        context.verify_mode = self._verify_mode
-        return context
+        client = trust.new_context()
+        server.verify_mode, client.check_hostname = self._verify_mode, self._checks_host_name
+        for context in (server, client):
+            stores.identity.load_into(context)
+            context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
+        self._stores, self._server_context, self._client_context = stores, server, client
 
 
 class _ReloadingContext(ssl.SSLContext):
@@ -122,9 +116,9 @@ class _ReloadingContext(ssl.SSLContext):
     """
 
     def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "_ReloadingContext":
-        made = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
-        made._newest_context = newest
-        return made
+        context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
+        context._newest_context = newest
+        return context
 
     def __init__(self, newest: Callable[[], ssl.SSLContext]) -> None:
         del newest
@@ -138,7 +132,7 @@ class _ReloadingContext(ssl.SSLContext):
 def _needed(key: str, location: str | None) -> str:
     if not location:
         raise InvalidConfigurationError(
-            f"{key} is missing: an SSL listener needs a PEM or PKCS12 file with its key and certificates",
+            f"{key} is missing: an SSL listener needs a PEM, PKCS12 or JKS file with its key and certificates",
             metadata={"key": key, "value": ""},
         )
     return location
@@ -149,7 +143,7 @@ def _truststore(location: str | None, mode: ssl.VerifyMode) -> Path | None:
         return Path(location)
     if mode is not ssl.CERT_NONE:
         raise InvalidConfigurationError(
-            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM or PKCS12 file with the CAs of the"
+            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM, PKCS12 or JKS file with the CAs of the"
             " client certificates",
             metadata={"key": _TRUSTSTORE, "value": ""},
         )
