@@ -18,7 +18,7 @@ from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.state import RemoteLogSegmentState
 from fixtures.apache_kafka.java_clients import JavaClients
 from fixtures.apache_kafka.transactional_offsets import commit_as_former_members, copied
-from fixtures.broker.logs import client_batch
+from fixtures.broker.logs import client_batch, moves_finished
 from fixtures.broker.node_cluster import NodeCluster
 from fixtures.clients.kafka_clients import produce
 from fixtures.clients.kafka_traffic import consume
@@ -250,7 +250,7 @@ async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
         (other,) = set(cluster.log_dirs(node_id)) - {cluster.log(node_id).directory.parent}
         await node.services.logs.move_log("t", 0, other)
         await cluster.write(1, 2 + node_id)
-        await node.services.logs.wait_for_move("t", 0)
+        await moves_finished()
         assert cluster.log(node_id).directory.parent == other
     await cluster.until_local_start(4, 1, 2)
     await cluster.assert_readable(range(5))

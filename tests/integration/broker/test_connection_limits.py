@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.protocol.versions import ApiKey
+from fixtures.broker.listener import connection_count
 from fixtures.broker.node import StartBroker
 from fixtures.ipv6 import needs_ipv6
 from fixtures.kafka_wire import KafkaWire
@@ -78,7 +79,7 @@ async def test_limits_change_while_the_broker_runs(broker: BrokerNode) -> None:
 
         async def admitted_after(configs: dict[str, str | None], source: str) -> int:
             assert await alter(wire, configs) == ErrorCode.none
-            await eventually(lambda: server.connection_count == 1)
+            await eventually(lambda: connection_count(server) == 1)
             return await admitted(port, source)
 
         assert await alter(wire, {per_ip: "0"}) == ErrorCode.invalid_config

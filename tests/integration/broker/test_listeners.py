@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from fixtures.broker.listener import connection_count
 from fixtures.broker.logs import client_batch
 from fixtures.broker.node import StartBroker
 from fixtures.clients.kafka_clients import consume, in_thread, produce
@@ -139,7 +140,7 @@ async def test_connections_over_the_limit_are_closed(start_broker: StartBroker) 
     port = node.port("PLAINTEXT")
     with capture_logs() as logged:
         async with KafkaWire(port), KafkaWire(port):
-            await eventually(lambda: node.servers["PLAINTEXT"].connection_count == 2)
+            await eventually(lambda: connection_count(node.servers["PLAINTEXT"]) == 2)
             for _ in range(2):
                 async with KafkaWire(port) as third:
                     with pytest.raises((EOFError, ConnectionError)):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
-from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch, read_values
+from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch, read_values, start_epoch
 from fixtures.faults.power_cut import PowerCut
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -41,7 +41,7 @@ async def _step(log: PartitionLog, sent: _Sent, step: str, number: int) -> None:
         case "checkpoint":
             sent.checkpoint = log.checkpointed_recovery_point
         case "epoch":
-            await log.assign_epoch_start((log.latest_epoch or 0) + 1, log.log_end_offset)
+            await start_epoch(log, (log.latest_epoch or 0) + 1)
     sent.durable_end = max(sent.durable_end, log.recovery_point)
     copyable = log.copyable_segments()
     if copyable:

@@ -25,6 +25,7 @@ from fixtures.broker.cluster_steps import (
     snapshot,
 )
 from fixtures.broker.coordinated_cluster import running_coordinated_cluster
+from fixtures.broker.listener import busy_count
 from fixtures.broker.logs import client_batch
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
@@ -189,7 +190,7 @@ async def test_a_stopping_broker_sends_every_kind_of_client_away(cluster, monkey
 
     await eventually(is_read)
     poll = asyncio.create_task(reader.fetch(1, rack_id="b", min_bytes=1, max_wait_ms=50_000))
-    await eventually(lambda: b.servers["PLAINTEXT"].busy_count)
+    await eventually(lambda: busy_count(b.servers["PLAINTEXT"]))
     port, stopping = b.port("PLAINTEXT"), asyncio.create_task(cluster.stop("b"))
 
     assert (await poll).error_code is MOVED

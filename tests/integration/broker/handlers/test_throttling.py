@@ -9,6 +9,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.record_batch import iter_batches
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.group_requests import ACCEPT, heartbeat, set_configs, share_request
+from fixtures.broker.listener import busy_count
 from fixtures.broker.logs import ManualClock, client_batch
 from fixtures.broker.replicated_brokers import ReplicatedBrokers, send_produce
 from fixtures.clients.kafka_quotas import set_quota
@@ -125,7 +126,7 @@ async def test_waiting_fetches_do_not_each_get_the_whole_quota(cluster):
     readers = [await cluster.connect(1) for _ in range(3)]
     for each in readers:
         await each.send_fetch(0, min_bytes=1, max_wait_ms=50_000)
-    await eventually(lambda: cluster.nodes[1].servers["PLAINTEXT"].busy_count == 3)
+    await eventually(lambda: busy_count(cluster.nodes[1].servers["PLAINTEXT"]) == 3)
     await produce(topic)
     throttled = ([], (len(BATCH) - 10) * 1000)
     assert sorted([await fetched(each) for each in readers]) == [throttled, throttled, ([0], 0)]

@@ -30,7 +30,7 @@ def test_a_group_cannot_take_the_name_of_the_overflow():
 
 
 def test_short_lived_groups_end_up_in_the_overflow_and_no_lag_is_lost():
-    known = KnownSeries(most=4)
+    known = KnownSeries(max_series=4)
     assert label(known, a=0, b=0, c=0) == {("a", "t"): 0, ("b", "t"): 0, OTHER: 0}
     assert label(known, d=9, e=8) == {("d", "t"): 9, ("e", "t"): 8}
     assert label(known, 1, f=7, a=6, g=5) == {("a", "t"): 6, OTHER: 13}

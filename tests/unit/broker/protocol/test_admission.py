@@ -15,7 +15,7 @@ import pytest
 from aquifer_broker.protocol.admission import Admission, ConnectionLimits, Slot
 from aquifer_broker.protocol.tls import ListenerTls
 from aquifer_core.bounds.connections import LOGINS_IN_PROGRESS, REQUESTS_BEFORE_LOGIN
-from fixtures.broker.listener import Listeners, require_login, under_both_loops
+from fixtures.broker.listener import Listeners, connection_count, require_login, under_both_loops
 from fixtures.polling import eventually
 from fixtures.tls_authority import Authority
 
@@ -37,12 +37,16 @@ def tls() -> tuple[ssl.SSLContext, ssl.SSLContext]:
 @under_both_loops
 async def test_connections_that_never_log_in_make_room_for_those_that_do(net: Listeners) -> None:
     server_tls, client_tls = tls()
-    server = await net.listen(ssl_context=server_tls, identify=require_login, max_connections=3)
+    server = await net.listen(
+        ssl_context=server_tls,
+        identify=require_login,
+        admission=Admission(ConnectionLimits(connections=3)),
+    )
     silent, in_handshake = await net.connect(server), await net.connect(server)
     in_handshake.writer.write(b"\x16")
     without_login = await net.connect(server, tls=client_tls)
     assert await without_login.is_served()
-    assert server.connection_count == 3
+    assert connection_count(server) == 3
     users = []
     for _ in range(3):
         users.append(await net.connect(server, tls=client_tls))
@@ -61,7 +65,7 @@ async def test_a_failed_or_late_handshake_frees_its_place(net: Listeners) -> Non
     peers[2].writer.write_eof()
     for each in peers:
         await each.closed()
-    await eventually(lambda: server.connection_count == 0)
+    await eventually(lambda: connection_count(server) == 0)
 
 
 @under_both_loops
@@ -74,7 +78,7 @@ async def test_connections_before_tls_take_little_memory_and_end_with_the_listen
         try:
             for _ in range(100):
                 sockets.enter_context(create_connection(("127.0.0.1", server.port)))
-            await eventually(lambda: server.connection_count == 100)
+            await eventually(lambda: connection_count(server) == 100)
             held_bytes, _ = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
@@ -82,7 +86,7 @@ async def test_connections_before_tls_take_little_memory_and_end_with_the_listen
         (await net.connect(server)).writer.write(b"\x16")
         await asyncio.sleep(0.01)
         await server.__aexit__()
-        assert server.connection_count == 0
+        assert connection_count(server) == 0
 
 
 @under_both_loops

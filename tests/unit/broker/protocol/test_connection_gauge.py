@@ -7,8 +7,10 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from aquifer_broker.protocol.client import Client, Reply
+from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_core.runtime.limits import WeightedSemaphore
+from fixtures.broker.listener import connection_count
 from fixtures.polling import eventually
 from opentelemetry import metrics
 from opentelemetry.sdk.metrics import MeterProvider
@@ -26,7 +28,7 @@ def listener(name: str) -> KafkaServer:
         host="127.0.0.1",
         port=0,
         max_request_bytes=100,
-        request_budget=WeightedSemaphore(100),
+        request_budget=RequestBudget(WeightedSemaphore(100)),
     )
 
 
@@ -40,7 +42,7 @@ async def open_three() -> int:
         for server in (first, first, second):
             _, writer = await asyncio.open_connection("127.0.0.1", server.port)
             stack.callback(writer.close)
-        await eventually(lambda: first.connection_count + second.connection_count == 3)
+        await eventually(lambda: connection_count(first) + connection_count(second) == 3)
         data: Any = reader.get_metrics_data()
     (found,) = [
         metric

@@ -17,7 +17,7 @@ MIB = 1024 * 1024
 class Connection:
     """A connection state, and a socket that is read only while the state wants bytes."""
 
-    def __init__(self, budget: RequestBudget | WeightedSemaphore, sender: str = "") -> None:
+    def __init__(self, budget: RequestBudget, sender: str = "") -> None:
         self.resumed = 0
         self.unread = memoryview(b"")
         self.state = ConnectionState(
@@ -49,7 +49,8 @@ class Connection:
         frame = self.state.next_frame()
         if frame is None:
             return 0
-        self.state.done(len(frame))
+        self.state.release(len(frame))
+        self.state.done()
         return len(frame)
 
 
@@ -62,14 +63,14 @@ def frame(size: int) -> bytes:
 
 
 def test_requests_keep_arrival_order() -> None:
-    connection = Connection(WeightedSemaphore(1000))
+    connection = Connection(new_budget(1000))
     connection.receive(struct.pack(">i", 1) + b"a" + struct.pack(">i", 1) + b"b")
     frames = [connection.state.next_frame() for _ in range(3)]
     assert [bytes(each) if each is not None else None for each in frames] == [b"a", b"b", None]
 
 
 def test_reading_pauses_on_full_queue_and_resumes() -> None:
-    connection = Connection(WeightedSemaphore(1_000_000))
+    connection = Connection(new_budget(1_000_000))
     while connection.state.wants_bytes:
         connection.receive(frame(10))
     assert connection.resumed == 0

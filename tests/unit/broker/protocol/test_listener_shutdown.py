@@ -5,6 +5,7 @@ import socket
 from contextlib import suppress
 
 import pytest
+from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_core.runtime.limits import WeightedSemaphore
 
@@ -18,7 +19,7 @@ async def test_connection_accepted_during_shutdown_is_closed(iterations):
         host="127.0.0.1",
         port=0,
         max_request_bytes=100,
-        request_budget=WeightedSemaphore(100),
+        request_budget=RequestBudget(WeightedSemaphore(100)),
     )
     with socket.socket() as client:
         async with server:

@@ -51,7 +51,7 @@ async def test_requests_that_wait_or_are_cancelled_keep_no_place() -> None:
     async def long_poll() -> None:
         pace = pace_of(pacer)
         await pace.turn()
-        await pacer.in_place(pace, never.wait(), 0.01)
+        await pacer.keeping_admission(pace, never.wait(), 0.01)
 
     tasks = [asyncio.create_task(long_poll()) for _ in range(4 * MAX_WORKING)]
     await asyncio.sleep(0)

@@ -4,7 +4,15 @@ import asyncio
 import time
 
 from aquifer_broker.protocol.client import Client, Deferred, Reply
-from fixtures.broker.listener import ANSWER, Listeners, answer, under_both_loops
+from fixtures.broker.listener import (
+    ANSWER,
+    Listeners,
+    answer,
+    busy_count,
+    connection_count,
+    under_both_loops,
+    worker_count,
+)
 from fixtures.polling import eventually
 
 
@@ -12,12 +20,12 @@ from fixtures.polling import eventually
 async def test_stalled_request_does_not_block_other_clients(net: Listeners) -> None:
     """Otherwise a few hundred disconnected producers could hold the whole budget for ten minutes."""
     server = await net.listen(max_stall_s=0.0)
-    budget = server.request_budget
+    budget = server.budget.memory
     stalled = await net.connect(server)
     stalled.send(bytes(2_900_000), announced=3_000_000)
     await eventually(lambda: budget.used == 2_900_000)
     await server.close_idle()
-    assert server.connection_count == 1
+    assert connection_count(server) == 1
 
     other = await net.connect(server)
     assert await other.is_served(bytes(200_000))
@@ -27,7 +35,7 @@ async def test_stalled_request_does_not_block_other_clients(net: Listeners) -> N
     assert await served
     await stalled.closed()
     await eventually(lambda: budget.used == 0)
-    assert server.connection_count == 1
+    assert connection_count(server) == 1
 
 
 @under_both_loops
@@ -41,22 +49,22 @@ async def test_a_client_that_does_not_read_its_response_holds_no_budget(net: Lis
     server = await net.listen(long_answer)
     (await net.connect(server)).send(bytes(900_000))
     await answered.wait()
-    assert (server.request_budget.used, server.busy_count) == (0, 1)
+    assert (server.budget.memory.used, busy_count(server)) == (0, 1)
 
 
 @under_both_loops
 async def test_a_large_long_poll_ends_when_others_wait_for_its_memory(net: Listeners) -> None:
     async def long_poll(frame: memoryview, client: Client) -> Reply | None:
         if frame[0]:
-            await eventually(lambda: client.hurried)
+            await eventually(lambda: client.long_polls_ended)
         else:
-            assert not client.hurried
+            assert not client.long_polls_ended
         return await answer(frame, client)
 
     server = await net.listen(long_poll, max_stall_s=0.0)
     polling, other = await net.connect(server), await net.connect(server)
     polled = asyncio.create_task(polling.is_served(b"p" * 3_000_000))
-    await eventually(lambda: server.busy_count)
+    await eventually(lambda: busy_count(server))
     served = asyncio.create_task(other.is_served(bytes(3_000_000)))
     await eventually(lambda: server.budget.waiting)
     await server.close_stalled()
@@ -77,7 +85,7 @@ async def test_a_request_behind_unread_responses_is_stalled(net: Listeners) -> N
     deaf, other = await net.connect(server), await net.connect(server)
     deaf.send(b"deferred")
     deaf.send(bytes(3_000_000))
-    await eventually(lambda: server.request_budget.used == 3_000_000)
+    await eventually(lambda: server.budget.memory.used == 3_000_000)
     served = asyncio.create_task(other.is_served(bytes(3_000_000)))
 
     async def is_answered() -> bool:
@@ -86,7 +94,7 @@ async def test_a_request_behind_unread_responses_is_stalled(net: Listeners) -> N
 
     await eventually(is_answered)
     assert await served
-    assert server.connection_count == 1
+    assert connection_count(server) == 1
 
 
 class Muting:
@@ -124,15 +132,15 @@ async def test_muted_clients_stay_open_and_block_neither_others_nor_shutdown(
         assert await muted.is_served(b"m")
         if size:
             muted.send(bytes(size))
-    await eventually(lambda: server.request_budget.used >= 500_000)
+    await eventually(lambda: server.budget.memory.used >= 500_000)
     await server.close_idle()
     other = await net.connect(server)
     assert await other.is_served(bytes(400_000))
     assert await other.is_served(bytes(5_000_000))
-    assert (server.connection_count, len(muting.started_s)) == (5, 6)
-    assert server.request_budget.used < 600_000
+    assert (connection_count(server), len(muting.started_s)) == (5, 6)
+    assert server.budget.memory.used < 600_000
     await server.__aexit__()
-    assert server.worker_count == 0
+    assert worker_count(server) == 0
 
 
 @under_both_loops
@@ -146,5 +154,5 @@ async def test_the_worker_of_a_muted_client_ends_when_it_leaves(net: Listeners) 
         muting.started_s.clear()
         muted.writer.write(b"\0\0\0\1m" * requests)
         muted.writer.write_eof()
-        await eventually(lambda: server.worker_count == 0)
+        await eventually(lambda: worker_count(server) == 0)
         assert len(muting.started_s) == requests

@@ -45,7 +45,7 @@ async def send_clients_away(
         return
     await view.wait_until(lambda: view.is_aside or not has_others(), _REFUSING_S)
     for connection in connections():
-        connection.client.hurry()
+        connection.client.end_long_polls()
     await stay(_REFUSING_S)
     if is_stateless:
         for connection in connections():

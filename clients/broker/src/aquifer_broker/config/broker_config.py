@@ -24,7 +24,7 @@ from aquifer_broker.config.listeners import (
     parse_protocol_map,
 )
 from aquifer_broker.config.oauth import is_login_key
-from aquifer_broker.config.read_replica import with_replica_settings
+from aquifer_broker.config.read_replica import with_read_replica_settings
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
@@ -110,7 +110,7 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: the text names key, value and remedy.
         """
-        given = with_replica_settings(properties)
+        given = with_read_replica_settings(properties)
         properties, fallbacks = with_fallbacks(given)
         values = parse_all(BROKER_DEFINITIONS, properties) | derived_diskless_values(properties)
         check_stateless(values, properties)

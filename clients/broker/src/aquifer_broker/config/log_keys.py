@@ -13,8 +13,6 @@ from aquifer_core.config.definitions import (
 )
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 
-_I, _L, _LIST = ConfigType.INT, ConfigType.LONG, ConfigType.LIST
-
 
 def _broker_default(topic: Definition) -> Definition:
     name, *fallbacks = topic.synonyms
@@ -32,7 +30,7 @@ def _broker_default(topic: Definition) -> Definition:
 LOG_DEFINITIONS: Final = (
     define(
         "log.dirs",
-        _LIST,
+        ConfigType.LIST,
         ("/tmp/kafka-logs",),
         "Comma-separated directories that hold the logs. A stateless broker keeps only scratch space in them, and by default uses a temporary directory.",
         aliases=("log.dir",),
@@ -46,14 +44,14 @@ LOG_DEFINITIONS: Final = (
     define("log.cleaner.enable", ConfigType.BOOLEAN, True, "Whether this broker compacts logs."),
     define(
         "log.cleaner.backoff.ms",
-        _L,
+        ConfigType.LONG,
         15_000,
         "Interval between checks for logs to compact; at least 10 is used.",
         validator=at_least(0),
     ),
     define(
         "log.cleaner.dedupe.buffer.size",
-        _L,
+        ConfigType.LONG,
         128 << 20,
         "Memory for the keys of one round of compaction, at 32 bytes per key.",
         validator=at_least(1024),
@@ -65,47 +63,59 @@ LOG_DEFINITIONS: Final = (
         "Rate limit for the reads and writes of compaction together.",
         validator=at_least(1),
     ),
-    define("log.roll.hours", _I, 168, "`log.roll.ms` in hours.", validator=at_least(1)),
-    define("log.roll.jitter.hours", _I, 0, "`log.roll.jitter.ms` in hours.", validator=at_least(0)),
+    define("log.roll.hours", ConfigType.INT, 168, "`log.roll.ms` in hours.", validator=at_least(1)),
+    define(
+        "log.roll.jitter.hours",
+        ConfigType.INT,
+        0,
+        "`log.roll.jitter.ms` in hours.",
+        validator=at_least(0),
+    ),
     define(
         "log.retention.minutes",
-        _I,
+        ConfigType.INT,
         None,
         "`log.retention.ms` in minutes. If unset, `log.retention.hours` applies.",
         validator=at_least(-1),
     ),
-    define("log.retention.hours", _I, 168, "`log.retention.ms` in hours.", validator=at_least(-1)),
+    define(
+        "log.retention.hours",
+        ConfigType.INT,
+        168,
+        "`log.retention.ms` in hours.",
+        validator=at_least(-1),
+    ),
     define(
         "log.retention.check.interval.ms",
-        _L,
+        ConfigType.LONG,
         300_000,
         "Interval between retention checks.",
         validator=at_least(1),
     ),
     define(
         "log.flush.scheduler.interval.ms",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Interval between checks for logs to flush.",
         validator=at_least(1),
     ),
     define(
         "log.flush.offset.checkpoint.interval.ms",
-        _I,
+        ConfigType.INT,
         60_000,
         "Interval between writes of the recovery point checkpoint.",
         validator=at_least(1),
     ),
     define(
         "num.recovery.threads.per.data.dir",
-        _I,
+        ConfigType.INT,
         2,
         "No effect: the broker opens and recovers up to 16 logs at once.",
         validator=at_least(1),
     ),
     define(
         "producer.id.expiration.ms",
-        _I,
+        ConfigType.INT,
         86_400_000,
         "Time after which the state of an inactive producer expires.",
         validator=at_least(1),

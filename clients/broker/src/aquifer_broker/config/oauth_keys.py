@@ -9,37 +9,41 @@ JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
 
 _PACKAGE: Final = "org.apache.kafka.common.security.oauthbearer"
 _VALIDATORS: Final = (f"{_PACKAGE}.DefaultJwtValidator", f"{_PACKAGE}.BrokerJwtValidator")
-_B, _S, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.LONG
 
 OAUTH_DEFINITIONS: Final = (
     define(
         JWKS_URL,
-        _S,
+        ConfigType.STRING,
         None,
         "URL of the identity provider's signing keys, a JSON Web Key Set: `https:`, `http:` or `file:`.",
     ),
     define(
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",
-        _L,
+        ConfigType.LONG,
         3_600_000,
         "Interval between reads of the keys, and so the time for which a withdrawn key can stay valid. A file is read at least every 5 s.",
         validator=at_least(100),
     ),
     define(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
-        _L,
+        ConfigType.LONG,
         100,
         "Delay after a failed read of the keys; it doubles with each failure.",
         validator=at_least(1),
     ),
     define(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
-        _L,
+        ConfigType.LONG,
         10_000,
         "Maximum delay after a failed read of the keys.",
         validator=at_least(1),
     ),
-    define("sasl.oauthbearer.expected.issuer", _S, None, "The `iss` claim that a token must have."),
+    define(
+        "sasl.oauthbearer.expected.issuer",
+        ConfigType.STRING,
+        None,
+        "The `iss` claim that a token must have.",
+    ),
     define(
         "sasl.oauthbearer.expected.audience",
         ConfigType.LIST,
@@ -48,26 +52,26 @@ OAUTH_DEFINITIONS: Final = (
     ),
     define(
         "sasl.oauthbearer.allow.unverified.issuer",
-        _B,
+        ConfigType.BOOLEAN,
         False,
         "Whether the expected issuer may be unset, which admits any.",
     ),
     define(
         "sasl.oauthbearer.allow.unverified.audience",
-        _B,
+        ConfigType.BOOLEAN,
         False,
         "Whether the expected audience may be unset, which admits tokens that are meant for other applications.",
     ),
     define(
         "sasl.oauthbearer.sub.claim.name",
-        _S,
+        ConfigType.STRING,
         "sub",
         "The claim that holds the user's name.",
         validator=not_empty,
     ),
     define(
         "sasl.oauthbearer.scope.claim.name",
-        _S,
+        ConfigType.STRING,
         "scope",
         "The claim that holds the scopes. As in Kafka, they must be neither blank nor repeated, and grant nothing.",
         validator=not_empty,
@@ -81,7 +85,7 @@ OAUTH_DEFINITIONS: Final = (
     ),
     define(
         "sasl.oauthbearer.jwt.validator.class",
-        _S,
+        ConfigType.STRING,
         _VALIDATORS[0],
         "Only Kafka's own validator for brokers is supported.",
         validator=one_of(*_VALIDATORS),

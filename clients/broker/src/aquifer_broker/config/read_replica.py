@@ -23,7 +23,7 @@ _REQUIRED: Final = {
 }
 
 
-def with_replica_settings(properties: Mapping[str, str]) -> Mapping[str, str]:
+def with_read_replica_settings(properties: Mapping[str, str]) -> Mapping[str, str]:
     """Adds what a read replica implies.
 
     Raises:

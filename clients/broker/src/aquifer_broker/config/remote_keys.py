@@ -20,40 +20,32 @@ GRPC_STORAGE_MANAGER: Final = "aquifer_client.GrpcRemoteStorageManager"
 GRPC_METADATA_MANAGER: Final = "aquifer_client.GrpcRemoteLogMetadataManager"
 """The RemoteLogMetadataManager that shipped configurations name."""
 
-_B, _S, _I, _L, _CLASS = (
-    ConfigType.BOOLEAN,
-    ConfigType.STRING,
-    ConfigType.INT,
-    ConfigType.LONG,
-    ConfigType.CLASS,
-)
-
 
 REMOTE_DEFINITIONS: Final = (
     define(
         "remote.log.storage.enable",
-        _B,
+        ConfigType.BOOLEAN,
         False,
         "Enables tiered storage. Off by default for backward compatibility: the broker then loads no storage plugin and does not connect to the manager.",
         aliases=("remote.log.storage.system.enable",),
     ),
     define(
         "remote.log.storage.manager.class.name",
-        _CLASS,
+        ConfigType.CLASS,
         None,
         "Dotted path of the RemoteStorageManager class. Required for tiered storage.",
         validator=not_empty,
     ),
     define(
         "remote.log.metadata.manager.class.name",
-        _CLASS,
+        ConfigType.CLASS,
         None,
         f"Dotted path of the RemoteLogMetadataManager class; `{GRPC_METADATA_MANAGER}` uses PostgreSQL. If unset, segment metadata is kept in an internal topic.",
         validator=not_empty,
     ),
     define(
         "remote.log.manager.thread.pool.size",
-        _I,
+        ConfigType.INT,
         10,
         "Maximum concurrent copy and expiration tasks.",
         validator=between(1, 1000),
@@ -61,7 +53,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.manager.task.interval.ms",
-        _L,
+        ConfigType.LONG,
         30_000,
         "Interval between runs of a partition's tasks.",
         validator=between(1, INT_MAX),
@@ -69,7 +61,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.manager.task.retry.backoff.ms",
-        _L,
+        ConfigType.LONG,
         500,
         "Initial backoff after a task fails.",
         validator=at_least(1),
@@ -77,7 +69,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.manager.task.retry.backoff.max.ms",
-        _L,
+        ConfigType.LONG,
         30_000,
         "Maximum backoff after a task fails.",
         validator=at_least(1),
@@ -85,7 +77,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.reader.threads",
-        _I,
+        ConfigType.INT,
         10,
         "Maximum concurrent remote reads.",
         validator=between(1, 1000),
@@ -93,14 +85,14 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.reader.max.pending.tasks",
-        _I,
+        ConfigType.INT,
         100,
         "Maximum queued remote reads; further fetches get an empty, throttled response.",
         validator=between(1, 100_000),
     ),
     define(
         "remote.log.index.file.cache.total.size.bytes",
-        _L,
+        ConfigType.LONG,
         1 << 30,
         "Disk space of the remote index cache.",
         validator=at_least(1),
@@ -108,14 +100,14 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.metadata.custom.metadata.max.bytes",
-        _I,
+        ConfigType.INT,
         128,
         "No effect: the broker does not limit a segment's custom metadata.",
         validator=at_least(0),
     ),
     define(
         "remote.fetch.max.wait.ms",
-        _I,
+        ConfigType.INT,
         500,
         "Maximum time that a fetch waits for remote records.",
         validator=at_least(1),
@@ -123,7 +115,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.list.offsets.request.timeout.ms",
-        _L,
+        ConfigType.LONG,
         30_000,
         "Timeout of a search by timestamp in remote data.",
         validator=at_least(1),
@@ -131,7 +123,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.manager.copy.max.bytes.per.second",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Rate limit for copying this broker's segments to remote storage.",
         validator=at_least(1),
@@ -139,7 +131,7 @@ REMOTE_DEFINITIONS: Final = (
     ),
     define(
         "remote.log.manager.fetch.max.bytes.per.second",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Rate limit for this broker's reads of remote segments for consumers.",
         validator=at_least(1),

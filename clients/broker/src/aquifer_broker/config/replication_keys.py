@@ -6,18 +6,17 @@ from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, defi
 
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
-_S, _I, _L = ConfigType.STRING, ConfigType.INT, ConfigType.LONG
 
 REPLICATION_DEFINITIONS: Final = (
     define(
         "inter.broker.listener.name",
-        _S,
+        ConfigType.STRING,
         None,
         "The listener that other brokers connect to. Unset: the first listener if there is SASL or an authorizer, and otherwise a copy of it on a free port.",
     ),
     define(
         "ssl.endpoint.identification.algorithm",
-        _S,
+        ConfigType.STRING,
         "https",
         "`https` checks the host name in another broker's certificate; empty skips that check.",
         validator=lambda value: (
@@ -26,63 +25,63 @@ REPLICATION_DEFINITIONS: Final = (
     ),
     define(
         "replica.lag.time.max.ms",
-        _L,
+        ConfigType.LONG,
         30_000,
         "A follower that has not caught up for this long leaves the ISR.",
         validator=at_least(1),
     ),
     define(
         "replica.fetch.wait.max.ms",
-        _I,
+        ConfigType.INT,
         500,
         "Longest time that a follower's fetch waits for records.",
         validator=at_least(1),
     ),
     define(
         "replica.fetch.max.bytes",
-        _I,
+        ConfigType.INT,
         4 << 20,
         "Bytes that a follower fetches per partition at once; a larger batch is still replicated.",
         validator=at_least(1),
     ),
     define(
         "replica.fetch.response.max.bytes",
-        _I,
+        ConfigType.INT,
         6 << 20,  # Small enough for the allocator to reuse the buffer.
         "Bytes that a follower fetches from one leader at once; a larger batch is still replicated.",
         validator=at_least(1),
     ),
     define(
         "replica.fetch.backoff.ms",
-        _I,
+        ConfigType.INT,
         1_000,
         "Longest pause before a follower retries a failed fetch.",
         validator=at_least(1),
     ),
     define(
         "replica.socket.timeout.ms",
-        _I,
+        ConfigType.INT,
         30_000,
         "Deadline of a request to another broker.",
         validator=at_least(1),
     ),
     define(
         "aquifer.shutdown.isr.wait.ms",
-        _L,
+        ConfigType.LONG,
         0,
         "Longest time that a broker keeps serving after SIGTERM while its leaving would take a partition below `min.insync.replicas`. Add it to the time after which your supervisor kills the process.",
         validator=at_least(0),
     ),
     define(
         "replica.selector.class",
-        _S,
+        ConfigType.STRING,
         None,
         f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their `client.rack`. Unset: they read from the leader.",
         validator=one_of(RACK_AWARE_SELECTOR),
     ),
     define(
         "leader.replication.throttled.rate",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second sent to out-of-sync followers of the replicas in `leader.replication.throttled.replicas`.",
         validator=at_least(1),
@@ -90,7 +89,7 @@ REPLICATION_DEFINITIONS: Final = (
     ),
     define(
         "follower.replication.throttled.rate",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second fetched by the out-of-sync replicas in `follower.replication.throttled.replicas`.",
         validator=at_least(1),
@@ -98,7 +97,7 @@ REPLICATION_DEFINITIONS: Final = (
     ),
     define(
         "aquifer.reassignment.throttled.rate",
-        _L,
+        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second sent to, and as many fetched by, the out-of-sync replicas that a reassignment is adding. `aquifer rebalance` sets it.",
         validator=at_least(1),

@@ -17,31 +17,30 @@ _PRINCIPAL_BUILDER: Final = (
     "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"
 )
 
-_B, _S, _I, _LIST = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LIST
 
 LISTENER_DEFINITIONS: Final = (
     define(
         "ssl.keystore.location",
-        _S,
+        ConfigType.STRING,
         None,
         "PEM, PKCS12 or JKS file with the private key and certificate chain of TLS listeners.",
     ),
     define(
         "aquifer.ssl.key.location",
-        _S,
+        ConfigType.STRING,
         None,
         "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
     ),
     define(
         "ssl.key.password",
-        _S,
+        ConfigType.STRING,
         None,
         "Password of the private key in a PEM or JKS file.",
         sensitive=True,
     ),
     define(
         "ssl.truststore.location",
-        _S,
+        ConfigType.STRING,
         None,
         "PEM, PKCS12 or JKS file with the CA certificates that verify clients and other brokers.",
     ),
@@ -51,20 +50,20 @@ LISTENER_DEFINITIONS: Final = (
         for definition in (
             define(
                 f"ssl.{store}.type",
-                _S,
+                ConfigType.STRING,
                 "PEM",
                 "`PEM`, `PKCS12` or `JKS`. The broker detects the actual format from the file.",
             ),
             define(
                 f"ssl.{store}.password",
-                _S,
+                ConfigType.STRING,
                 None,
                 f"Password of a PKCS12 or JKS {name}.",
                 sensitive=True,
             ),
             define(
                 f"aquifer.ssl.{store}.password.file",
-                _S,
+                ConfigType.STRING,
                 None,
                 f"File that holds `ssl.{store}.password`. It is reloaded with the {name}.",
             ),
@@ -72,52 +71,52 @@ LISTENER_DEFINITIONS: Final = (
     ),
     define(
         "ssl.enabled.protocols",
-        _LIST,
+        ConfigType.LIST,
         ("TLSv1.2", "TLSv1.3"),
         "TLS versions to accept: `TLSv1.2`, `TLSv1.3` or both.",
     ),
     define(
         "ssl.client.auth",
-        _S,
+        ConfigType.STRING,
         "none",
         "Whether clients must present a certificate: `none`, `requested` or `required`. On a SASL_SSL listener it needs the listener's prefix.",
         validator=one_of("none", "requested", "required"),
     ),
     define(
         "ssl.principal.mapping.rules",
-        _S,
+        ConfigType.STRING,
         "DEFAULT",
         "Rules that turn a certificate's subject into a user name: `RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas.",
     ),
     define(
         "sasl.enabled.mechanisms",
-        _LIST,
+        ConfigType.LIST,
         (),
         "Mechanisms of SASL listeners: any of `SCRAM-SHA-256`, `SCRAM-SHA-512`, `PLAIN` and `OAUTHBEARER`.",
     ),
     define(
         "aquifer.sasl.users.file",
-        _S,
+        ConfigType.STRING,
         None,
         "File of `name=password` lines, valid for every enabled mechanism and reloaded every 5 s.",
     ),
     define(
         "sasl.server.max.receive.size",
-        _I,
+        ConfigType.INT,
         16_384,
         "Maximum request size before a connection has authenticated.",
         validator=at_least(1024),
     ),
     define(
         "aquifer.authentication.timeout.ms",
-        _I,
+        ConfigType.INT,
         15_000,
         "Time allowed for the TLS handshake, and again for SASL.",
         validator=at_least(1),
     ),
     define(
         "connection.failed.authentication.delay.ms",
-        _I,
+        ConfigType.INT,
         100,
         "Delay of the response to a failed SASL authentication.",
         validator=at_least(0),
@@ -137,33 +136,33 @@ SECURITY_DEFINITIONS: Final = (
     *OAUTH_DEFINITIONS,
     define(
         "sasl.jaas.config",
-        _S,
+        ConfigType.STRING,
         None,
         "Users of PLAIN, the login for other brokers, and the trust store for an identity provider. Needs the prefix `listener.name.<listener>.<mechanism>.`.",
         sensitive=True,
     ),
     define(
         "security.inter.broker.protocol",
-        _S,
+        ConfigType.STRING,
         None,
         "Security protocol that the inter-broker listener must have; selects that listener if `inter.broker.listener.name` is unset.",
         validator=lambda value: one_of(*PROTOCOLS)(value.upper()),
     ),
     define(
         "sasl.mechanism.inter.broker.protocol",
-        _S,
+        ConfigType.STRING,
         None,
         "SASL mechanism used towards other brokers. Unset: the first enabled one other than OAUTHBEARER.",
     ),
     define(
         "aquifer.sasl.inter.broker.user",
-        _S,
+        ConfigType.STRING,
         None,
         "The user in `aquifer.sasl.users.file` as which this broker logs in to other brokers.",
     ),
     define(
         "authorizer.class.name",
-        _S,
+        ConfigType.STRING,
         "",
         f"`{AUTHORIZER}` enforces ACLs. Empty: every client may do everything.",
         validator=lambda value: (
@@ -172,19 +171,19 @@ SECURITY_DEFINITIONS: Final = (
     ),
     define(
         "super.users",
-        _S,
+        ConfigType.STRING,
         "",
         "Principals that need no ACLs, separated by semicolons. Include the brokers'.",
     ),
     define(
         "allow.everyone.if.no.acl.found",
-        _B,
+        ConfigType.BOOLEAN,
         False,
         "Whether a resource without any ACL is open to all.",
     ),
     define(
         "principal.builder.class",
-        _S,
+        ConfigType.STRING,
         _PRINCIPAL_BUILDER,
         "Only Kafka's default is supported.",
         validator=one_of(_PRINCIPAL_BUILDER),

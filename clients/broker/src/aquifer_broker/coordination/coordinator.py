@@ -169,14 +169,6 @@ class UnifiedCoordinator(GroupCoordinator):
             raise _not_found(kind)
         return group
 
-    async def subscribed_topics(self, group_id: str) -> set[str]:
-        """The topics that the members of a consumer or share group subscribe to."""
-        entry = await self._resolved_entry(group_id)
-        if entry.group is None:
-            return set()
-        self._observe_matches(entry, entry.group, None)
-        return entry.group.subscribed_topics()
-
     async def member_heartbeat(
         self, group_id: str, kind: GroupType, request: Heartbeat
     ) -> tuple[int, set[PartitionKey] | None]:
@@ -255,12 +247,6 @@ class UnifiedCoordinator(GroupCoordinator):
             return bool(classic and classic.unsaved) and not entry.lock.locked()
         is_busy = not group.is_quiet(now_ms) if group.members else bool(entry.patterns)
         return entry.is_dirty or is_busy
-
-    def forget_empty(self, group_id: str) -> None:
-        entry, group = self._cache.entries.get(group_id), self.get(group_id)
-        is_saved = entry and group and not (group.unsaved or entry.lock.locked())
-        if entry and is_saved and self._is_unused(group_id):
-            self._cache.discard(entry)
 
     async def delete_empty(self, group_id: str) -> None:
         entry = await self._entry(group_id)

@@ -39,8 +39,8 @@ class KnownSeries:
     ends. Short-lived groups would add to it without end.
     """
 
-    def __init__(self, most: int = LAG_SERIES_EVER.most) -> None:
-        self._most = most
+    def __init__(self, max_series: int = LAG_SERIES_EVER.most) -> None:
+        self._max_series = max_series
         self._known: set[Series] = set()
 
     def label(self, summary: LagSummary, topics: Mapping[KafkaUuid, str]) -> dict[Series, int]:
@@ -49,7 +49,7 @@ class KnownSeries:
         for group_lag in summary.largest:
             series = Series(group_label(group_lag.group_id), topics[group_lag.topic_id])
             # The second half is kept for groups that lag.
-            if len(self._known) < (self._most if group_lag.lag else self._most // 2):
+            if len(self._known) < (self._max_series if group_lag.lag else self._max_series // 2):
                 self._known.add(series)
             lags[series if series in self._known else OTHER] += group_lag.lag
         if summary.other_lag is not None:

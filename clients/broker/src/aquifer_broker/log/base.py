@@ -32,7 +32,7 @@ from aquifer_broker.log.waiters import LogWaiters
 logger = structlog.get_logger(__name__)
 
 
-def always() -> None:
+def admit_always() -> None:
     """Admits every change."""
 
 
@@ -103,7 +103,7 @@ class Log(ABC):
 
     @property
     def leader_epochs(self) -> LeaderEpochCache:
-        """The leader epochs; read-only, use `assign_epoch_start` to change them."""
+        """The leader epochs; read-only, use `begin_epoch` to change them."""
         return self._state.leader_epochs
 
     @property
@@ -154,12 +154,6 @@ class Log(ABC):
         offset; returns an unsubscribe function.
         """
         return self.waiters.subscribe(callback)
-
-    async def wait_for_data(
-        self, offset: int, isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK
-    ) -> None:
-        """Returns once a record at `offset` is readable. Use with `asyncio.timeout`."""
-        await self.waiters.wait_until(lambda: self._state.upper_bound(isolation) > offset)
 
     def update_highest_offset_in_remote_storage(self, offset: int) -> None:
         """Records the highest copied offset; never decreases."""
@@ -351,7 +345,7 @@ class Log(ABC):
         log_start_offset: int,
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
-        admit: Callable[[], None] = always,
+        admit: Callable[[], None] = admit_always,
     ) -> None:
         """Empties the log and continues it at an offset, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
 

@@ -167,7 +167,7 @@ class LogManager:
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""
-        return tuple(log for key, log in self._logs.items() if self._dirs.home_of(key).guard.online)
+        return tuple(log for key, log in self._logs.items() if self._dirs.dir_of(key).guard.online)
 
     def tails(self) -> Collection[Tail]:
         """Every tail."""
@@ -203,12 +203,12 @@ class LogManager:
                 log = None
             if log is None:
                 restored = await self._restore(topic_id_partition)
-                home = restored or self._find_home(topic_id_partition, log_dir, is_new=is_new)
+                chosen = restored or self._choose_dir(topic_id_partition, log_dir, is_new=is_new)
                 log = await self._load(
                     topic_id_partition,
                     config or self._default_config,
-                    home,
-                    was_closed=home.was_clean and not restored,
+                    chosen,
+                    was_closed=chosen.was_clean and not restored,
                 )
                 self._logs[key] = log
                 self._by_topic.setdefault(key[0], set()).add(log)
@@ -257,7 +257,7 @@ class LogManager:
         known = set(known)
         if self._trash and topic_ids is not None:
             await self._trash.disown(topic_ids, known)
-        ids = {(log.topic, log.partition): log.topic_id for log in known}
+        ids = {(hosted.topic, hosted.partition): hosted.topic_id for hosted in known}
         strays = []
         for key, topic_id in self._dirs.stored().items():
             if key in ids and topic_id in (None, ids[key]):
@@ -306,10 +306,6 @@ class LogManager:
     def future_logs(self) -> Sequence[FutureLog]:
         """Moves in progress, for DescribeLogDirs."""
         return self._moves.future_logs()
-
-    async def wait_for_move(self, topic: str, partition: int) -> None:
-        """Returns when no move of a log is in progress."""
-        await self._moves.wait((topic, partition))
 
     def update_topic_config(self, topic: str, config: LogConfig) -> None:
         """Applies a changed configuration to the topic's open logs."""
@@ -368,53 +364,53 @@ class LogManager:
             await self._discard(key)
         return await self._trash.put_back(topic_id_partition) if self._trash else None
 
-    def _find_home(
+    def _choose_dir(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
     ) -> LogDir:
         is_stored = self._dirs.has((topic_id_partition.topic, topic_id_partition.partition))
-        home = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
+        log_dir = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
         if not is_stored and not is_new:
             self._may_have_lost_records = True
             # It may have had records: the topic may predate this start without having been led here.
             logger.warning("log_in_no_log_dir_begun", partition=str(topic_id_partition))
-        return home
+        return log_dir
 
     async def _load(
         self,
         topic_id_partition: TopicIdPartition,
         config: LogConfig,
-        home: LogDir,
+        log_dir: LogDir,
         *,
         was_closed: bool,
     ) -> PartitionLog:
-        with home.guard, needs_free_file(home.path):
-            directory = await on_disk(self._dirs.prepare, home, topic_id_partition)
-        checkpoints = home.checkpoints.of(
+        with log_dir.guard, needs_free_file(log_dir.path):
+            directory = await on_disk(self._dirs.prepare, log_dir, topic_id_partition)
+        checkpoints = log_dir.checkpoints.of(
             (topic_id_partition.topic, topic_id_partition.partition),
             clean_shutdown=was_closed,
         )
         log = await PartitionLog.open(
-            directory, topic_id_partition, config, self._resources(home), checkpoints
+            directory, topic_id_partition, config, self._resources(log_dir), checkpoints
         )
         self._may_have_lost_records |= log.log_end_offset < checkpoints.recovery_point
         return log
 
-    def _resources(self, home: LogDir) -> LogResources:
+    def _resources(self, log_dir: LogDir) -> LogResources:
         return LogResources(
-            guard=home.guard,
+            guard=log_dir.guard,
             cleaner=self._cleaner,
             clock=self._clock,
             on_rolled=self._maintenance.rolled,
             on_grown=self._grown,
             declare_starts=self.declare_starts,
             recent=self._recent,
-            log_dir_id=home.id,
+            log_dir_id=log_dir.id,
         )
 
-    async def _moved(self, log: PartitionLog, home: LogDir, left: Path) -> None:
+    async def _moved(self, log: PartitionLog, log_dir: LogDir, left: Path) -> None:
         key = (log.topic_id_partition.topic, log.topic_id_partition.partition)
-        source = self._dirs.home_of(key)
-        self._dirs.rehome(key, home)
+        source = self._dirs.dir_of(key)
+        self._dirs.record_move(key, log_dir)
         with source.guard:
             gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
         self._cleaner.schedule([gone], log.config.file_delete_delay_ms)
@@ -425,17 +421,17 @@ class LogManager:
         if not self._trash or topic_id is None:
             await self._remove(key, DELETE_SUFFIX)
             return
-        home, log = self._dirs.home_of(key), self._logs.get(key)
-        offsets = log or home.checkpoints.of(key, clean_shutdown=False)
+        log_dir, log = self._dirs.dir_of(key), self._logs.get(key)
+        offsets = log or log_dir.checkpoints.of(key, clean_shutdown=False)
         partition, start_offset = TopicIdPartition(topic_id, *key), offsets.log_start_offset or 0
         config = log.config if log else self._default_config
-        if is_proven and home.guard.online:
-            directory = home.path / partition_directory(*key)
+        if is_proven and log_dir.guard.online:
+            directory = log_dir.path / partition_directory(*key)
             await on_disk(write_note, directory, partition, start_offset)
         if path := await self._remove(key, STRAY_SUFFIX):
             trashed = TrashedLog(
                 topic_id_partition=partition,
-                home=home,
+                log_dir=log_dir,
                 directory=path,
                 log_start_offset=start_offset,
                 delete_delay_ms=config.file_delete_delay_ms,

@@ -19,7 +19,7 @@ from aquifer_broker.log.append.appender import append_records
 from aquifer_broker.log.append.flush import flush_log, save_leader_epochs
 from aquifer_broker.log.append.roll import roll_log
 from aquifer_broker.log.atomic_file import fsync_directory
-from aquifer_broker.log.base import Log, always
+from aquifer_broker.log.base import Log, admit_always
 from aquifer_broker.log.compaction.compactor import CleanerSettings, LogCompactor
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.guard import LogGuard
@@ -258,7 +258,7 @@ class PartitionLog(Log):
         *,
         leader_epoch: int,
         origin: AppendOrigin = AppendOrigin.CLIENT,
-        admit: Callable[[], None] = always,
+        admit: Callable[[], None] = admit_always,
     ) -> AppendInfo:
         """Checks and appends record batches. Offsets and leader epoch are set, except with origin REPLICATION.
 
@@ -307,7 +307,7 @@ class PartitionLog(Log):
             self.waiters.wake()
         return kept
 
-    async def truncate_to(self, offset: int, *, admit: Callable[[], None] = always) -> bool:
+    async def truncate_to(self, offset: int, *, admit: Callable[[], None] = admit_always) -> bool:
         """Durably drops the batches from the one that holds `offset` on; True when something was dropped."""
         async with self._restructuring:
             admit()
@@ -332,7 +332,7 @@ class PartitionLog(Log):
         offset: int,
         *,
         log_start_offset: int | None = None,
-        admit: Callable[[], None] = always,
+        admit: Callable[[], None] = admit_always,
     ) -> None:
         """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
         async with self._restructuring:
@@ -350,7 +350,7 @@ class PartitionLog(Log):
         log_start_offset: int,
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
-        admit: Callable[[], None] = always,
+        admit: Callable[[], None] = admit_always,
     ) -> None:
         async with self._restructuring:
             admit()
@@ -376,13 +376,6 @@ class PartitionLog(Log):
         state.epochs_completed = True
         with self._guard:
             await save_leader_epochs(state)
-
-    async def assign_epoch_start(self, epoch: int, offset: int) -> None:
-        """Records the start of a leader epoch, durably. Call on becoming leader with `log_end_offset`. Idempotent."""
-        if self._state.leader_epochs.assign(epoch, offset):
-            self._state.epochs_saved = False
-        with self._guard:
-            await save_leader_epochs(self._state)
 
     async def save_leader_epochs(self) -> None:
         """Writes the leader epoch checkpoint if it is outdated."""
@@ -473,12 +466,12 @@ class PartitionLog(Log):
         return LogCopy(self._state, self._guard, target, self._resources.log_dir_id)
 
     async def switch_to(
-        self, final: Path, home: LogDir, copy: LogCopy, resources: LogResources
+        self, final: Path, log_dir: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
         """Finish a copy while appends wait, then switch to it. References to this log stay valid.
 
         Args:
-            home: The containing log dir, which gets the log's checkpoints.
+            log_dir: The containing log dir, which gets the log's checkpoints.
             copy: Made by `start_copy`.
             resources: Resources of the target log dir.
 
@@ -495,12 +488,12 @@ class PartitionLog(Log):
                     copy,
                     guard=self._guard,
                     final=final,
-                    home=home,
+                    log_dir=log_dir,
                     resources=resources,
                 )
                 left = self._state.segments
                 # Operations waiting for a lock or a thread continue with the new files and the new disk.
-                self._state.go_on_in(installed)
+                self._state.switch_to_files_of(installed)
                 self._guard.move_to(resources.guard)
                 self._resources = resources
             for segment in left:

@@ -79,10 +79,10 @@ def _locate(
     for segment in state.segments.from_offset(offset):
         if segment.base_offset >= bound:
             break
-        place = segment.find(offset) if is_follower else segment.find_records(offset, bound)
-        if place is not None:
-            found = segment, place.position, place.end_position, place.base_offset
-            if is_follower or not place.is_empty:
+        location = segment.find(offset) if is_follower else segment.find_records(offset, bound)
+        if location is not None:
+            found = segment, location.position, location.end_position, location.base_offset
+            if is_follower or not location.is_empty:
                 break
     return found
 

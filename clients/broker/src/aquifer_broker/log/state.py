@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from aquifer_broker.log.append.recent import LogEnd
+from aquifer_broker.log.append.recent import LastAppends
 from aquifer_broker.log.base_state import BaseState
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.segments.collection import LogSegments
@@ -40,7 +40,7 @@ class LogState(BaseState):
     epochs_saved: bool = True
     may_lack_records: bool = False
     epochs_completed: bool = False
-    recent: LogEnd = field(default_factory=LogEnd)
+    recent: LastAppends = field(default_factory=LastAppends)
     flushing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property
@@ -72,7 +72,7 @@ class LogState(BaseState):
             yield segment
             segment = self.segments.following(segment)
 
-    def go_on_in(self, copy: "LogState") -> None:
+    def switch_to_files_of(self, copy: "LogState") -> None:
         """Switches the log to the files of a copy, keeping its in-memory state."""
         self.directory, self.segments, self.finished = copy.directory, copy.segments, []
         self.segments.active.update_config(self.config)

@@ -36,11 +36,11 @@ class TrashKeeper:
         self._cleaner = cleaner
         self._trash = LogTrash()
         self._turn = asyncio.Lock()
-        self.loop = SupervisedLoop("log_trash", self._tidy, interval_s=_INTERVAL_S)
+        self.loop = SupervisedLoop("log_trash", self._erase_expired, interval_s=_INTERVAL_S)
 
-    async def load(self, homes: Iterable[LogDir]) -> None:
+    async def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds what earlier processes have left."""
-        await on_disk(self._trash.load, homes)
+        await on_disk(self._trash.load, log_dirs)
 
     async def add(self, log: TrashedLog) -> None:
         """Takes a directory that was just set aside."""
@@ -64,12 +64,12 @@ class TrashKeeper:
         if not self._trash.has(topic_id_partition):
             return None
         async with self._turn:
-            home = await on_disk(self._trash.put_back, topic_id_partition)
-        if home is not None:
+            log_dir = await on_disk(self._trash.put_back, topic_id_partition)
+        if log_dir is not None:
             logger.info("log_restored_from_trash", partition=str(topic_id_partition))
-        return home
+        return log_dir
 
-    async def _tidy(self) -> None:
+    async def _erase_expired(self) -> None:
         if not (topic_ids := self._trash.topic_ids()):
             return
         # An answer says nothing about a log that is added while it is on its way.
@@ -82,7 +82,7 @@ class TrashKeeper:
             async with self._turn:
                 await on_disk(self._trash.prove, fates.kept)
         finally:
-            for log in await on_disk(self._trash.crowding):
+            for log in await on_disk(self._trash.evictions_for_space):
                 logger.warning("trash_given_up_for_space", partition=str(log.topic_id_partition))
                 await self._erase(log, 0)
 

@@ -95,7 +95,7 @@ class _Logins:
         if not self.slots:
             return []
         hosts = (next(iter(self.slots)).host, host)
-        keys = [(host, has_sent) for host in hosts for has_sent in (False, True)]
+        keys = [(address, has_sent) for address in hosts for has_sent in (False, True)]
         return [self._alike[key] for key in keys if key in self._alike]
 
 
@@ -155,13 +155,13 @@ class Admission:
             self._report(slot, Limit.ADDRESS, per_address)
             return False
         if reached := self._limit_reached(listener, descriptor):
-            limit, most, rivals = reached
+            limit, max_count, rivals = reached
             groups = [group for name in rivals for group in self._logins[name].suspects(host)]
             if not groups:
-                self._report(slot, limit, most)
+                self._report(slot, limit, max_count)
                 return False
             largest = max(groups, key=len)
-            self._evict(next(iter(largest)), limit, most)
+            self._evict(next(iter(largest)), limit, max_count)
         self._slots[listener].add(slot)
         self._logins[listener].add(slot)
         self._by_host[host] += 1
@@ -204,18 +204,20 @@ class Admission:
         """A limit that leaves no room, its value, and the listeners whose connections could make some."""
         files, count = open_files_limit(), self.count(listener)
         own = (listener,)
-        if count >= (most := self._limits.listener_connections.get(listener, INT_MAX)):
-            return Limit.LISTENER, most, own
-        most = LOGINS_IN_PROGRESS.most
+        if count >= (max_count := self._limits.listener_connections.get(listener, INT_MAX)):
+            return Limit.LISTENER, max_count, own
+        max_count = LOGINS_IN_PROGRESS.most
         if listener == self._protected:
-            most = min(most, max(_FEW_CONNECTIONS, min(files // 16, self._limits.connections // 2)))
-        if len(self._logins[listener].slots) >= most:
-            return Limit.LOGINS, most, own
+            max_count = min(
+                max_count, max(_FEW_CONNECTIONS, min(files // 16, self._limits.connections // 2))
+            )
+        if len(self._logins[listener].slots) >= max_count:
+            return Limit.LOGINS, max_count, own
         if listener == self._protected:
             return (Limit.OPEN_FILES, files // 4, own) if count >= files // 4 else None
-        total, (limit, most) = self._total(), self._broker_limit(files)
-        if total >= most:
-            return limit, most, self._unprotected()
+        total, (limit, max_count) = self._total(), self._broker_limit(files)
+        if total >= max_count:
+            return limit, max_count, self._unprotected()
         # A new descriptor has the lowest free number, so all below it are in use.
         if descriptor >= files - files // 8 and total >= _FEW_CONNECTIONS:
             return Limit.OPEN_FILES, total, self._unprotected()
@@ -234,8 +236,8 @@ class Admission:
         return sum(map(len, self._slots.values())) - uncounted
 
     def _close_excess(self) -> None:
-        limit, most = self._broker_limit(open_files_limit())
-        if (excess := self._total() - most) <= 0:
+        limit, max_count = self._broker_limit(open_files_limit())
+        if (excess := self._total() - max_count) <= 0:
             return
 
         def worth(slot: Slot) -> tuple[bool, float]:
@@ -243,14 +245,14 @@ class Admission:
 
         slots = (slot for name in self._unprotected() for slot in self._slots[name])
         for slot in heapq.nsmallest(excess, slots, key=worth):
-            self._evict(slot, limit, most)
+            self._evict(slot, limit, max_count)
 
-    def _evict(self, slot: Slot, limit: Limit, most: int) -> None:
-        self._report(slot, limit, most)
+    def _evict(self, slot: Slot, limit: Limit, max_count: int) -> None:
+        self._report(slot, limit, max_count)
         self.release(slot)
         slot.occupant.abort()
 
-    def _report(self, slot: Slot, limit: Limit, most: int) -> None:
+    def _report(self, slot: Slot, limit: Limit, max_count: int) -> None:
         connection_refused(slot.listener, limit)
         key, now_s = (slot.listener, limit), time.monotonic()
         if key not in self._logged_s or now_s - self._logged_s[key] >= _LOG_INTERVAL_S:
@@ -259,6 +261,6 @@ class Admission:
                 "connections_refused",
                 listener=slot.listener,
                 limit=limit.value,
-                max_connections=most,
+                max_connections=max_count,
                 client=slot.host,
             )

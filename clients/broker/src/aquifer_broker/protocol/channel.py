@@ -125,10 +125,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
             not self._drained.is_set() and self._has_large_request_since(oldest_s)
         )
 
-    def hurry_large_request(self, oldest_s: float) -> None:
+    def end_large_long_poll(self, oldest_s: float) -> None:
         """Ends a long poll that has held request budget since then."""
         if self._has_large_request_since(oldest_s):
-            self._client.hurry()
+            self._client.end_long_polls()
 
     def _has_large_request_since(self, oldest_s: float) -> bool:
         is_large = self._request_bytes > CHUNK_BYTES - SIZE_BYTES
@@ -290,8 +290,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
     def _release_request(self) -> None:
         self._state.release(self._request_bytes)
         self._request_bytes = 0
-        # Undoes `hurry_large_request`.
-        self._client.hurried = self._client.gone or self._is_draining
+        # Undoes `end_large_long_poll`.
+        self._client.long_polls_ended = self._client.gone or self._is_draining
 
     async def _wait_until_unmuted(self) -> None:
         """Holds back a client that is over its quota, whether or not it honours the throttle time (KIP-219).
@@ -379,7 +379,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
     def drain(self) -> None:
         """Finishes the requests in progress and accepts no more."""
         self._is_draining = True
-        self._client.hurry()
+        self._client.end_long_polls()
         self._arrived.set()
 
     def _touch(self) -> None:

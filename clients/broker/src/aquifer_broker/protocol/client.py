@@ -56,7 +56,7 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
-        hurried: long polls should return now, because the client disconnected, the broker is
+        long_polls_ended: long polls should return now, because the client disconnected, the broker is
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
         asked_versions: it has sent ApiVersions on this connection.
@@ -72,16 +72,16 @@ class Client:
     """
 
     __slots__ = (
-        "_on_hurry",
+        "_watchers",
         "asked_versions",
         "expires_s",
         "failed_fetches",
         "gone",
         "host",
-        "hurried",
         "is_broker",
         "is_rejected",
         "listener",
+        "long_polls_ended",
         "may_pause",
         "muted_until_s",
         "port",
@@ -107,10 +107,10 @@ class Client:
         self.may_pause = True
         self.redirected: set[object] = set()
         self.routes: dict[tuple[bytes, int], Route] = {}
-        self.hurried = False
+        self.long_polls_ended = False
         self.muted_until_s = 0.0
         self.remote_until_s = float("-inf")
-        self._on_hurry: set[Callable[[], None]] = set()
+        self._watchers: set[Callable[[], None]] = set()
 
     @property
     def is_authenticated(self) -> bool:
@@ -119,21 +119,21 @@ class Client:
             self.principal is not None and self.sasl is None and time.monotonic() < self.expires_s
         )
 
-    def watch(self, on_hurry: Callable[[], None]) -> Callable[[], None]:
+    def watch(self, watcher: Callable[[], None]) -> Callable[[], None]:
         """Register a callback for when a long poll should end early; return a function that removes it."""
-        self._on_hurry.add(on_hurry)
-        return lambda: self._on_hurry.discard(on_hurry)
+        self._watchers.add(watcher)
+        return lambda: self._watchers.discard(watcher)
 
-    def hurry(self) -> None:
+    def end_long_polls(self) -> None:
         """Ends long polls."""
-        self.hurried = True
-        for on_hurry in tuple(self._on_hurry):
-            on_hurry()
+        self.long_polls_ended = True
+        for watcher in tuple(self._watchers):
+            watcher()
 
     def leave(self) -> None:
         """The connection ended."""
         self.gone = True
-        self.hurry()
+        self.end_long_polls()
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,6 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Final
 
-from aquifer_core.runtime.limits import WeightedSemaphore
-
 from aquifer_broker.protocol.framing import FrameDecoder
 from aquifer_broker.protocol.request_budget import Claim, RequestBudget
 
@@ -48,13 +46,13 @@ class ConnectionState:
         self,
         *,
         max_request_bytes: int,
-        budget: RequestBudget | WeightedSemaphore,
+        budget: RequestBudget,
         resume: Callable[[], None],
     ) -> None:
         """`resume` is called when reading may continue after `wants_bytes` was False."""
         self.sender: Hashable = None
         self._decoder = FrameDecoder(max_request_bytes)
-        self._budget = RequestBudget.of(budget)
+        self._budget = budget
         self._resume = resume
         self._queue: deque[memoryview] = deque()
         self._queued_bytes = 0
@@ -141,10 +139,8 @@ class ConnectionState:
             self._turn_holder.end_turn()
             self._turn_holder = None
 
-    def done(self, frame_bytes: int = 0) -> None:
-        """Ends the request in progress, and releases its budget unless `release` did."""
-        if frame_bytes:
-            self.release(frame_bytes)
+    def done(self) -> None:
+        """Ends the request in progress, whose budget `release` has returned."""
         self._is_serving = False
         if self._claim is not None:
             self._progress_s = time.monotonic()

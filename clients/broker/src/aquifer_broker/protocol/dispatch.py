@@ -138,7 +138,7 @@ class Dispatcher:
         started_s = time.perf_counter()
         handling = self._handlers[api_key](Call(request, pace.client, None, pace))
         if request.elements > _QUICK_ELEMENTS and api_key not in _FETCHES:
-            handling = self._pacer.in_place(pace, handling, request.elements * _ELEMENT_S)
+            handling = self._pacer.keeping_admission(pace, handling, request.elements * _ELEMENT_S)
         answer = await handling
         # Only the header is kept: the request's records must not stay in memory.
         header = (api_key, request.api_version, request.correlation_id)
@@ -160,7 +160,7 @@ class Dispatcher:
     async def _reply(
         self, header: _Header, pace: Pace, answer: Mapping[str, Any], request_bytes: int = 0
     ) -> Reply:
-        api_key = header[0]
+        api_key, _, _ = header
         may_be_long = pace.is_admitted or api_key not in _RECORD_APIS
         try:
             if may_be_long and _room_after(answer, _QUICK_ELEMENTS) < 0:

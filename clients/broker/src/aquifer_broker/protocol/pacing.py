@@ -74,11 +74,11 @@ class Pacer:
         finally:
             self._leave(pace)
 
-    async def in_place(self, pace: "Pace", work: Awaitable[T], most_s: float) -> T:
+    async def keeping_admission(self, pace: "Pace", work: Awaitable[T], max_s: float) -> T:
         """Keeps an admitted request's place for a limited time, even while it waits for something else."""
         self._working[pace] += 1
         leave = functools.cache(lambda: self._leave(pace))  # only once
-        timer = asyncio.get_running_loop().call_later(most_s, leave)
+        timer = asyncio.get_running_loop().call_later(max_s, leave)
         try:
             return await work
         finally:

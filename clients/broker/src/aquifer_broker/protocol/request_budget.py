@@ -34,11 +34,6 @@ class RequestBudget:
         self.waiting_large: dict[Claim, None] = {}
         self.preallocated_bytes = 0
 
-    @classmethod
-    def of(cls, budget: "RequestBudget | WeightedSemaphore") -> "RequestBudget":
-        """The budget itself, or a new one over a semaphore."""
-        return budget if isinstance(budget, RequestBudget) else cls(budget)
-
     @property
     def free_bytes(self) -> float:
         return self.memory.capacity - self.memory.used

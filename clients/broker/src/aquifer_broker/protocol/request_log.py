@@ -21,9 +21,9 @@ _threshold = LOG_LEVELS.threshold(_NAME)
 def record_request(header: tuple[ApiKey, int, int], client: Client, started_s: float) -> None:
     """The line omits the body, which may hold credentials, and the client id, which for a broker is a secret."""
     duration_s = time.perf_counter() - started_s
-    request_served(header[0], duration_s)
+    api_key, version, correlation_id = header
+    request_served(api_key, duration_s)
     if _threshold.level <= logging.DEBUG:
-        api_key, version, correlation_id = header
         _logger.debug(
             "request_served",
             api=api_key.name,

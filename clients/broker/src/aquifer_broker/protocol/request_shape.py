@@ -85,7 +85,7 @@ class _Shape(NamedTuple):
     """Wire layout of a field or entity; `fixed_bytes` is None for variable sizes."""
 
     skip: Skip
-    least_bytes: int
+    min_bytes: int
     fixed_bytes: int | None
 
 
@@ -206,7 +206,7 @@ def _fixed(size_bytes: int) -> _Shape:
 
 
 def _array(element: _Shape, flexible: bool) -> _Shape:
-    skip, least_bytes, fixed_bytes = element
+    skip, min_bytes, fixed_bytes = element
 
     def skip_array(buffer: memoryview, position: int, walk: Walk) -> int:
         if flexible:
@@ -217,7 +217,7 @@ def _array(element: _Shape, flexible: bool) -> _Shape:
             position += 4
         if count <= 0:
             return position
-        if count * least_bytes > len(buffer) - position:
+        if count * min_bytes > len(buffer) - position:
             raise ArrayTooLongError(
                 f"an array declares {count} elements, but only {len(buffer) - position} bytes remain"
             )
@@ -249,7 +249,7 @@ def _sequence(shapes: Sequence[_Shape]) -> _Shape:
             position = skip(buffer, position + step_bytes, walk)
         return position + run_bytes
 
-    return _Shape(skip_all, sum(shape.least_bytes for shape in shapes), None)
+    return _Shape(skip_all, sum(shape.min_bytes for shape in shapes), None)
 
 
 def _skip_string(buffer: memoryview, position: int, _walk: Walk) -> int:

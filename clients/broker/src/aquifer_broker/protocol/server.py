@@ -9,7 +9,6 @@ from typing import Final, Self
 import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.connections import REQUEST_STALL
-from aquifer_core.runtime.limits import WeightedSemaphore
 
 from aquifer_broker.protocol.acceptor import Acceptor
 from aquifer_broker.protocol.admission import Admission, ConnectionLimits
@@ -41,10 +40,9 @@ class KafkaServer:
         host: str,
         port: int,
         max_request_bytes: int,
-        request_budget: RequestBudget | WeightedSemaphore,
+        request_budget: RequestBudget,
         max_idle_s: float = 600.0,
         max_stall_s: float = REQUEST_STALL.most,
-        max_connections: int = 2**31 - 1,
         drain_timeout_s: float = 5.0,
         ssl_context: ssl.SSLContext | None = None,
         identify: Callable[[Client, bytes | None], None] = lambda _client, _certificate: None,
@@ -53,8 +51,8 @@ class KafkaServer:
         admission: Admission | None = None,
         has_sasl: bool = False,
     ) -> None:
-        """Listeners of one broker share an `admission`, which replaces `max_connections`."""
-        self.admission = admission or Admission(ConnectionLimits(connections=max_connections))
+        """The listeners of a broker share one `admission`, which limits their connections together."""
+        self.admission = admission or Admission(ConnectionLimits())
         self.dispatch = dispatch
         self.identify = identify
         self.max_login_bytes = max_login_bytes
@@ -63,8 +61,7 @@ class KafkaServer:
         self.turns = WriteScheduler()
         self.listener = listener
         self.max_request_bytes = max_request_bytes
-        self.budget = RequestBudget.of(request_budget)
-        self.request_budget = self.budget.memory
+        self.budget = request_budget
         self.draining = False
         self._host = host
         self._port = port
@@ -86,21 +83,6 @@ class KafkaServer:
     def port(self) -> int:
         """The bound port."""
         return self._acceptor.port
-
-    @property
-    def connection_count(self) -> int:
-        """Open connections, including those before or in their TLS handshake."""
-        return self.admission.count(self.listener)
-
-    @property
-    def worker_count(self) -> int:
-        """Connections being served, including those whose client has already disconnected."""
-        return len(self._workers)
-
-    @property
-    def busy_count(self) -> int:
-        """Connections with a request in progress."""
-        return sum(connection.busy for connection in self._connections)
 
     def client_connections(self) -> list[KafkaChannel]:
         """The open connections, except those of followers."""
@@ -147,7 +129,7 @@ class KafkaServer:
                 )
                 connection.abort()
             else:
-                connection.hurry_large_request(oldest_s)
+                connection.end_large_long_poll(oldest_s)
 
     def adopt(self, connection: KafkaChannel) -> None:
         """Starts the worker of a new connection."""

@@ -172,7 +172,7 @@ def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], 
     }
     steps: list[_Step] = []
     defaults = {}
-    for are_numbers, group in itertools.groupby(untagged, lambda pair: bool(layouts.get(pair[0]))):
+    for are_numbers, group in itertools.groupby(untagged, lambda spec: bool(layouts.get(spec[0]))):
         fields = list(group)
         if not are_numbers or len(fields) == 1:
             steps += fields
@@ -208,7 +208,7 @@ def _default(field: "dataclasses.Field[Any]", write: Writer) -> bytes | None:
     elif isinstance(value, datetime.timedelta):
         value = millis(value)
     elif dataclasses.is_dataclass(value):
-        value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        value = {inner.name: getattr(value, inner.name) for inner in dataclasses.fields(value)}
     return _encoded(write, value)
 
 

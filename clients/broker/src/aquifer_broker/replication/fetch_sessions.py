@@ -164,7 +164,9 @@ class FetchSessions:
         unwatch = client.watch(session.interrupt)
         try:
             await self._poll(
-                session, response, 0 if client.hurried else request.max_wait.total_seconds()
+                session,
+                response,
+                0 if client.long_polls_ended else request.max_wait.total_seconds(),
             )
         finally:
             unwatch()

@@ -154,8 +154,8 @@ class Authenticator:
     def _lifetime_ms(self, client: Client, exchange: Authentication) -> int | None:
         """None for a session without an end. As in Kafka, 0 if its token is valid only by the clock skew."""
         listener = self._config.listeners[client.listener]
-        most_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
-        left_ms = min(most_ms or math.inf, (exchange.expires_s - time.time()) * 1000)
+        max_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
+        left_ms = min(max_ms or math.inf, (exchange.expires_s - time.time()) * 1000)
         return None if left_ms == math.inf else int(min(max(left_ms, 0), _MAX_LIFETIME_MS))
 
 

@@ -95,7 +95,7 @@ class DeliveryWindow:
         self.settings = settings
         self.revision = 0
         self.exhausted = 0
-        self._ranges = [_Range(*offsets) for offsets in ranges]
+        self._ranges = [_Range(*stored) for stored in ranges]
 
     @property
     def end_offset(self) -> int:

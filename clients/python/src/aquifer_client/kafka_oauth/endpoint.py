@@ -24,7 +24,7 @@ from aquifer_client.kafka_oauth.login import ENDPOINT, OAuthLogin
 from aquifer_client.kafka_tls.properties import invalid
 
 _TRACER: Final = trace.get_tracer("aquifer_client")
-_MOST_BYTES: Final = 1 << 20
+_MAX_RESPONSE_BYTES: Final = 1 << 20
 _UNKNOWN_LIFETIME_S: Final = 60.0
 _LONGEST_LIFETIME_S: Final = 86_400.0
 _BEARER: Final = re.compile(r"[\w.~+/-]+=*", re.ASCII)
@@ -84,7 +84,7 @@ def unavailable(login: OAuthLogin, cause: str) -> UnavailableError:
 def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
     try:
         with _opener(login).open(_request(login), timeout=timeout_s) as response:
-            status, answer = response.status, _object(response.read(_MOST_BYTES))
+            status, answer = response.status, _object(response.read(_MAX_RESPONSE_BYTES))
     except (OSError, HTTPException, UnicodeError) as error:
         cause = error.reason if isinstance(error, urllib.error.URLError) else error
         if isinstance(cause, ssl.SSLCertVerificationError):
@@ -101,8 +101,8 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
     if status in (408, 429) or status >= 500:
         raise unavailable(login, f"it answered with HTTP {status}")
     if status in (400, 401, 403):
-        said = [str(answer[key]) for key in ("error", "error_description") if key in answer]
-        text = ": ".join(said) or f"HTTP {status}"
+        reasons = [str(answer[key]) for key in ("error", "error_description") if key in answer]
+        text = ": ".join(reasons) or f"HTTP {status}"
         for secret in (_basic(login), quote_plus(login.client_secret), login.client_secret):
             text = text.replace(secret, HIDDEN)
         hint = (
@@ -148,7 +148,7 @@ def _basic(login: OAuthLogin) -> str:
 def _read(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            return file.read(_MOST_BYTES).decode("utf-8-sig", "replace").strip()
+            return file.read(_MAX_RESPONSE_BYTES).decode("utf-8-sig", "replace").strip()
     except (OSError, ValueError) as error:
         cause = getattr(error, "strerror", error)
         raise invalid(ENDPOINT, f"cannot be read ({cause}); set it to a readable file") from None

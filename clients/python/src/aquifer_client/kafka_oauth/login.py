@@ -19,7 +19,7 @@ _BUILT_IN: Final = {
     f"{_PREFIX}jwt.retriever.class": rf"{_KAFKA}(Default|ClientCredentials|File)JwtRetriever",
     f"{_PREFIX}jwt.validator.class": rf"{_KAFKA}(Default|Client)JwtValidator",
 }
-_OF_BROKERS: Final = re.compile(
+_BROKER_ONLY: Final = re.compile(
     r"sasl\.oauthbearer\.((jwks|expected|allow\.unverified|clock\.skew)\..+|(sub|scope)\.claim\.name)"
     r"|sasl\.kerberos\..+"
 )
@@ -83,7 +83,7 @@ def _take_java_only(unused: dict[str, str]) -> None:
             raise invalid(key, "names Java code, which this client cannot run; use a client secret")
         if key.startswith(f"{_PREFIX}assertion."):
             raise invalid(key, "is not supported; use a client secret, or a file: URL with a token")
-        if key in _BUILT_IN or _OF_BROKERS.fullmatch(key):
+        if key in _BUILT_IN or _BROKER_ONLY.fullmatch(key):
             del unused[key]
 
 

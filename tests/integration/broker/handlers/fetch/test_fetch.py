@@ -13,6 +13,7 @@ from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.record_batch import iter_batches
+from fixtures.broker.listener import busy_count, worker_count
 from fixtures.broker.logs import client_batch
 from fixtures.broker.node import StartBroker
 from fixtures.clients.wire_topic import WireTopic
@@ -141,8 +142,8 @@ async def test_disconnect_ends_long_poll(broker: BrokerNode, topic: WireTopic) -
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         left = WireTopic(wire, topic.name, topic.topic_id)
         await left.send_fetch(10, min_bytes=1, max_wait_ms=600_000)
-        await eventually(lambda: broker.servers["PLAINTEXT"].busy_count == 1)
-    await eventually(lambda: broker.servers["PLAINTEXT"].worker_count == 1)
+        await eventually(lambda: busy_count(broker.servers["PLAINTEXT"]) == 1)
+    await eventually(lambda: worker_count(broker.servers["PLAINTEXT"]) == 1)
 
 
 async def test_a_stopping_broker_answers_long_polls(start_broker: StartBroker) -> None:
@@ -151,7 +152,7 @@ async def test_a_stopping_broker_answers_long_polls(start_broker: StartBroker) -
             wire = await client.enter_async_context(KafkaWire(node.port("PLAINTEXT")))
             topic = await WireTopic.create(wire)
             await topic.send_fetch(0, min_bytes=1, max_wait_ms=600_000)
-            await eventually(lambda: node.servers["PLAINTEXT"].busy_count == 1)
+            await eventually(lambda: busy_count(node.servers["PLAINTEXT"]) == 1)
         response = await wire.receive(ApiKey.FETCH, 12)
         # It no longer leads; the client looks for the new leader.
         answer = response.responses[0].partitions[0]

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from aquifer_broker.app import BrokerNode
-from fixtures.broker.logs import client_batch
+from fixtures.broker.logs import client_batch, start_epoch
 from fixtures.broker.node import StartBroker
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
@@ -167,7 +167,7 @@ async def test_epoch_change_during_produce_triggers_metadata_refresh(
     hosted = broker.services.partitions.get("t", 0)
     assert hosted is not None
     # As while this broker takes a higher epoch over: the log has it first.
-    await hosted.log.assign_epoch_start(hosted.leader_epoch + 1, hosted.log.log_end_offset)
+    await start_epoch(hosted.log, hosted.leader_epoch + 1)
     refused = await topic.produce(client_batch())
     assert refused.error_code is ErrorCode.not_leader_or_follower
     assert refused.base_offset == -1

@@ -4,7 +4,7 @@ import random
 
 import pytest
 from aquifer_broker.coordination.assigned.assignors import ranges, simple, uniform
-from aquifer_broker.coordination.assigned.document import decode_group, encode_group
+from aquifer_broker.coordination.assigned.document import decode, encode_group
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
 from aquifer_broker.coordination.assigned.values import GroupType, Heartbeat, MembershipSettings
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -51,7 +51,7 @@ def test_no_partition_has_two_owners_despite_lost_responses_and_failovers(group,
             beat(group, name, -1)
         elif draw < 0.25:
             partitions += rng.randrange(2)
-            group = observe(decode_group(encode_group(group), 0), partitions)
+            group = observe(decode(encode_group(group), 0), partitions)
         else:
             step(name, lost=draw > 0.8)
     for name in "vwxyz" * 5:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.coordination.assigned.assignors import uniform
-from aquifer_broker.coordination.assigned.document import decode_group, encode_group
+from aquifer_broker.coordination.assigned.document import decode, encode_group
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
 from aquifer_broker.coordination.assigned.values import GroupType, Heartbeat, MembershipSettings
 from aquifer_broker.coordination.limits import GroupLimitError
@@ -44,7 +44,7 @@ def test_a_large_group_assigns_once_per_second_and_a_small_one_at_once(group):
     epochs = [beat(group, f"m{n}")[0] for n in range(200)]
     assert epochs == [*range(2, 51), *[50] * 151]
     assert (observed(group, 999).epoch, group.state) == (50, "Assigning")
-    restored = observed(decode_group(encode_group(group), 0))
+    restored = observed(decode(encode_group(group), 0))
     for each in (observed(group, 1000), restored):
         assert (each.epoch, {len(member.target) for member in each.members.values()}) == (51, {1})
 
@@ -68,7 +68,7 @@ def test_delayed_assignments_give_no_partition_two_owners_and_are_stored(group, 
             step(name, now_ms)
         document = encode_group(group)
         if now_ms % 1000 == 0:
-            assert decode_group(document, 0).members == group.members
+            assert decode(document, 0).members == group.members
     for turn, name in enumerate(names * 4):
         step(name, 40_000 + 100 * turn)
     assert (group.state, sum(len(owned) for _, owned in clients.values())) == ("Stable", 200)
@@ -88,7 +88,7 @@ def test_a_delayed_assignment_does_not_reveal_a_hidden_topic(group):
 def test_a_restored_group_keeps_its_target_until_its_regex_is_resolved(group):
     group.observe_matches({"a": frozenset("a")})
     beat(group, "m", topics=[], regex="a")
-    restored = observed(decode_group(encode_group(group), 0))
+    restored = observed(decode(encode_group(group), 0))
     assert restored.members == group.members
     restored.observe_matches({"a": frozenset("a")})
     assert (observed(restored).epoch, restored.state) == (group.epoch, "Stable")
@@ -100,7 +100,7 @@ def test_a_document_too_large_for_a_message_is_compressed(group):
         beat(group, f"m{n}", topics=names)
     document = encode_group(group)
     assert len(document) < STORED_GROUP.most < len(json.dumps(names)) * 25
-    assert decode_group(document, 0).members == group.members
+    assert decode(document, 0).members == group.members
 
 
 def test_a_document_that_does_not_compress_is_refused(group):

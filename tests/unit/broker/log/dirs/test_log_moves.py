@@ -10,7 +10,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 from aquifer_core.errors import InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch, moves_finished, read_values
 from fixtures.polling import eventually
 
 _TIP = TopicIdPartition(TOPIC_ID, "events", 0)
@@ -62,7 +62,7 @@ async def test_a_log_moves_while_it_is_written_and_read(
     async with asyncio.TaskGroup() as group:
         group.create_task(manager.move_log("events", 0, second))
         group.create_task(_append(log, 200, producer_id=7))
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.directory == second / "events-0"
     assert manager.get("events", 0) is log
@@ -85,7 +85,7 @@ async def test_a_moved_log_is_found_after_a_restart(dirs: tuple[Path, Path]) -> 
         await _append(log, 120)
         await log.increase_log_start_offset(7)
         await manager.move_log("events", 0, second)
-        await manager.wait_for_move("events", 0)
+        await moves_finished()
         await _append(log, 5)
     async with LogManager(dirs, broker_id=1, cluster_id="cluster") as manager:
         log = await manager.open_log(_TIP, _CONFIG)
@@ -107,7 +107,7 @@ async def test_retention_during_a_move_is_followed(
     await log.increase_log_start_offset(150)
     await log.apply_local_retention()
     await manager.move_log("events", 0, second)
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.local_log_start_offset == 150
     assert not (second / "events-0" / "00000000000000000000.log").exists()
@@ -123,7 +123,7 @@ async def test_a_target_that_fails_leaves_the_log_where_it_is(
     (second / "events-0" / "in the way").write_text("")
 
     await manager.move_log("events", 0, second)
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.directory.parent == first
     await _append(log, 5)
@@ -172,7 +172,7 @@ async def test_remote_check_marker_moves_with_the_log(
     assert log.may_lack_records
 
     await manager.move_log("events", 0, second)
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.directory == second / "events-0"
     assert log.may_lack_records
@@ -190,7 +190,7 @@ async def test_a_throttled_move_follows_a_truncation_and_a_new_rate(manager, dir
     for _ in range(60):
         await log.append(client_batch(value=b"new"), leader_epoch=1)
     manager.limit_moves(1 << 30)
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.directory.parent == dirs[1]
     assert [value for _, value in await read_values(log)] == [b"0", *[b"new"] * 60]

@@ -13,7 +13,7 @@ from aquifer_broker.log.manager import LogManager
 from aquifer_core.errors import CorruptIndexError, InvalidConfigurationError
 from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker.logs import TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import TOPIC_ID, client_batch, moves_finished, read_values
 
 OTHER_ID = KafkaUuid(bytes(range(1, 17)))
 
@@ -267,7 +267,7 @@ async def moved(dirs: tuple[Path, Path], more: int) -> Path:
     async with manager_of(first, second) as manager:
         log = await manager.open_log(partition(0), LogConfig(file_delete_delay_ms=10**9))
         await manager.move_log("events", 0, second)
-        await manager.wait_for_move("events", 0)
+        await moves_finished()
         (left,) = first.glob("events-0.*-delete")
         shutil.copytree(left, old)
         for _ in range(more):

@@ -15,7 +15,14 @@ from aquifer_broker.log.values import AppendOrigin
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import TimestampType, patch_max_timestamp_and_type
 from aquifer_core.ids import TopicIdPartition
-from fixtures.broker.logs import NOW_MS, TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import (
+    NOW_MS,
+    TOPIC_ID,
+    client_batch,
+    moves_finished,
+    read_values,
+    start_epoch,
+)
 from fixtures.faults.held_disk import HeldCall
 from fixtures.polling import eventually
 
@@ -65,7 +72,7 @@ async def test_changes_at_end_of_move_are_kept(
     await log.increase_log_start_offset(30)
     manager.update_topic_config("events", replace(_CONFIG, retention_ms=1234))
     held.let_go()
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert log.directory.parent == dirs[1]
     assert log.log_start_offset == 30
@@ -85,7 +92,7 @@ async def test_duplicates_are_detected_after_a_move(
         await log.append(batch, leader_epoch=0)
     await log.roll_active()
     await manager.move_log("events", 0, dirs[1])
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     answers = [await log.append(batch, leader_epoch=0) for batch in sent]
 
@@ -103,10 +110,10 @@ async def test_flush_during_move_keeps_dirs_online(
 
     async with asyncio.TaskGroup() as group:
         group.create_task(log.flush())
-        group.create_task(log.assign_epoch_start(3, 5))
+        group.create_task(start_epoch(log, 3))
         await asyncio.sleep(0)
         held.let_go()
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert _online(manager) == [True, True]
     assert log.recovery_point == 5
@@ -129,7 +136,7 @@ async def test_retention_during_move_keeps_dirs_online_and_move_running(
     await _append(log, 1)
     await eventually(lambda: not list(log.directory.glob("*.deleted")), timeout_s=60)
     held.let_go()
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert _online(manager) == [True, True]
     assert log.directory == dirs[1] / "events-0"
@@ -147,7 +154,7 @@ async def test_lost_source_file_keeps_target_dir_online(
         (log.directory / f"{second.base_offset:020d}.log").unlink()
 
         await manager.move_log("events", 0, dirs[1])
-        await manager.wait_for_move("events", 0)
+        await moves_finished()
 
         assert _online(manager) == [False, True]
         assert not list(dirs[1].glob("events*"))
@@ -160,7 +167,7 @@ async def test_a_log_with_a_long_name_moves(manager: LogManager, dirs: tuple[Pat
     await _append(log, 3)
 
     await manager.move_log(topic, 12, dirs[1])
-    await manager.wait_for_move(topic, 12)
+    await moves_finished()
 
     assert _online(manager) == [True, True]
     assert log.directory == dirs[1] / f"{topic}-12"
@@ -178,7 +185,7 @@ async def test_a_move_that_waits_for_the_deletion_of_its_log_is_refused(
     await asyncio.gather(first, deletion)
     with pytest.raises(RemoteResourceNotFoundError):
         await second
-    await manager.wait_for_move("events", 0)
+    await moves_finished()
 
     assert _online(manager) == [True, True]
 
@@ -199,7 +206,7 @@ async def test_timestamp_lookup_survives_concurrent_log_change(
 
     if meanwhile == "a move":
         await manager.move_log("events", 0, dirs[1])
-        await manager.wait_for_move("events", 0)
+        await moves_finished()
         await eventually(lambda: not list(dirs[0].glob("events*")), timeout_s=60)
     else:
         log.update_config(replace(_CONFIG, retention_bytes=log.size_bytes // 5))

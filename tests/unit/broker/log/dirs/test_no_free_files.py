@@ -14,7 +14,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker.logs import client_batch, read_values
+from fixtures.broker.logs import client_batch, moves_finished, read_values, start_epoch
 
 CONFIG = LogConfig(segment_bytes=1000, index_interval_bytes=100, retention_ms=-1)
 DIRS = [Path(sys.argv[1], each) for each in ("a", "b")]
@@ -115,7 +115,7 @@ async def MEANWHILE(logs, log, appended):
         await append(log, appended)
         await log.flush()
     async def assign():
-        await log.assign_epoch_start(log.latest_epoch + 1, log.log_end_offset)
+        await start_epoch(log, log.latest_epoch + 1)
     with AllFilesOpen() as files:
         assert await files.refuse(flush)
         assert await files.refuse(assign)
@@ -137,9 +137,9 @@ async def MEANWHILE(logs, log, appended):
     for free in (0, 1, 2, 3):
         with AllFilesOpen(free):
             if not await refused(logs.move_log("events", 0, DIRS[1])):
-                await logs.wait_for_move("events", 0)
+                await moves_finished()
     await logs.move_log("events", 0, DIRS[1])
-    await logs.wait_for_move("events", 0)
+    await moves_finished()
     assert log.directory.parent == DIRS[1]
 """,
     "deletes a log": """

@@ -7,7 +7,7 @@ from pathlib import Path
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from fixtures.broker.logs import TOPIC_ID, client_batch, read_values
+from fixtures.broker.logs import TOPIC_ID, client_batch, moves_finished, read_values
 
 _OLD = TopicIdPartition(TOPIC_ID, "events", 0)
 _NEW = TopicIdPartition(KafkaUuid(bytes(range(1, 17))), "events", 0)
@@ -75,7 +75,7 @@ async def test_recreated_log_ignores_stale_checkpoints(
         await old.increase_log_start_offset(40)
         await manager.write_checkpoints()
         await manager.move_log("events", 0, second)
-        await manager.wait_for_move("events", 0)
+        await moves_finished()
         await manager.delete_log("events", 0)
         new = await manager.open_log(_NEW, _CONFIG, log_dir=first)
         await new.append(client_batch(3), leader_epoch=0)

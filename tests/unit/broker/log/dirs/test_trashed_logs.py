@@ -52,7 +52,7 @@ async def bounds(manager, partition=OLD):
 
 
 async def tidy(manager):
-    await manager._trash._tidy()
+    await manager._trash._erase_expired()
 
 
 def strays(root):

@@ -3,7 +3,7 @@
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from itertools import cycle
+from itertools import chain, cycle
 from typing import Final
 
 from aquifer_core.ids import KafkaUuid
@@ -121,9 +121,7 @@ def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[Partition
     places = {member: place for place, member in enumerate(subscriptions)}
     pools = {
         tuple(
-            sorted(
-                (partition for kind in kinds for partition in alike[kind]), key=places.__getitem__
-            )
+            sorted(chain.from_iterable(map(alike.__getitem__, kinds)), key=places.__getitem__)
         ): pool
         for kinds, pool in shared.items()
         if pool

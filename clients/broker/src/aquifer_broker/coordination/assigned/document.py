@@ -80,11 +80,6 @@ def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
     return GroupRecord(**_known(GroupRecord, classic) | {"members": members})
 
 
-def decode_group(document: str, now_ms: int) -> HeartbeatGroup:
-    """Restores a consumer or share group; its members' sessions restart."""
-    return _heartbeat_group(json.loads(document), now_ms)
-
-
 def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:
     if "packed" in values:
         values = json.loads(unpack_text(values["packed"]))

@@ -251,9 +251,7 @@ class HeartbeatGroup:
     def subscribed_topics(self) -> set[str]:
         """The topics that any member subscribes to, as far as regexes are resolved."""
         distinct = {_subscription(member): member for member in self.members.values()}
-        return {
-            name for subscription in distinct.values() for name in self._topics_of(subscription)
-        }
+        return {name for member in distinct.values() for name in self._topics_of(member)}
 
     def _topics_of(self, member: Member) -> set[str]:
         matches = self._matches.get(member.regex, frozenset())

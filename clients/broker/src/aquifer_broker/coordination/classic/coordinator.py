@@ -341,11 +341,6 @@ class GroupCoordinator:
         """
         return self._turns.of(group_id, partitions)
 
-    def forget_empty(self, group_id: str) -> None:
-        """Frees the memory of a classic group with no current or pending members. See `delete_empty`."""
-        if self._is_unused(group_id):
-            self.drop(group_id, ErrorCode.group_id_not_found)
-
     async def delete_empty(self, group_id: str) -> None:
         """Deletes a classic or consumer group with no current or pending members, also from the store.
 
@@ -355,7 +350,8 @@ class GroupCoordinator:
             GroupRefusedError: this broker has lost the group.
             UnavailableError, TimeoutError: the store does not respond.
         """
-        self.forget_empty(group_id)
+        if self._is_unused(group_id):
+            self.drop(group_id, ErrorCode.group_id_not_found)
 
     def _is_unused(self, group_id: str) -> bool:
         group = self._groups.get(group_id)

@@ -6,8 +6,9 @@ A durable group offers a record in `unsaved`, and holds back the responses that 
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
+from typing import Any
 
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
@@ -77,17 +78,7 @@ class Group:
         """Makes a new group continue a stored one, whatever the limits. Sessions start anew."""
         self.generation_id, self.protocol_type = record.generation_id, record.protocol_type
         for stored in record.members:
-            member = Member(
-                member_id=stored.member_id,
-                group_instance_id=stored.group_instance_id,
-                client_id=stored.client_id,
-                client_host=stored.client_host,
-                session_timeout_ms=stored.session_timeout_ms,
-                rebalance_timeout_ms=stored.rebalance_timeout_ms,
-                protocol_type=record.protocol_type or "",
-                protocols=stored.protocols,
-                assignment=stored.assignment,
-            )
+            member = Member(**_stored_fields(stored), protocol_type=record.protocol_type or "")
             self.members.add(member)
             self._assignments_bytes += len(member.assignment)
             self._touch(member, now_ms)
@@ -181,7 +172,7 @@ class Group:
             return ErrorCode.group_max_size_reached
         names = [name for name, _ in request.protocols]
         own_id = self.members.static_id(request.identity.group_instance_id) or member_id
-        if not self.members.supports(request.protocol_type, names, but=own_id):
+        if not self.members.supports(request.protocol_type, names, excluded_id=own_id):
             return ErrorCode.inconsistent_group_protocol
         return ErrorCode.none
 
@@ -424,12 +415,8 @@ class Group:
         """When `tick` must next be called; None if no timer is pending."""
         deadlines = [member.session_deadline_ms for member in self.members if member.may_expire]
         deadlines += self.members.pending.values()
-        deadlines += [
-            deadline_ms
-            for deadline_ms in (self._join_deadline_ms, self._sync_deadline_ms)
-            if deadline_ms is not None
-        ]
-        return min(deadlines, default=None)
+        times = (*deadlines, self._join_deadline_ms, self._sync_deadline_ms)
+        return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
     def next_tick_ms(self) -> int | None:
         """A time no later than `next_deadline_ms`, found without visiting the members."""
@@ -520,11 +507,11 @@ class Group:
         if member.member_id == leader_id:
             members = [
                 JoinedMember(
-                    member_id=member.member_id,
-                    group_instance_id=member.group_instance_id,
-                    metadata=member.metadata(self.protocol_name),
+                    member_id=joined.member_id,
+                    group_instance_id=joined.group_instance_id,
+                    metadata=joined.metadata(self.protocol_name),
                 )
-                for member in self.members
+                for joined in self.members
             ]
         return JoinResult(
             error=ErrorCode.none,
@@ -592,13 +579,8 @@ class Group:
 
 
 def _record_of(member: Member) -> MemberRecord:
-    return MemberRecord(
-        member_id=member.member_id,
-        group_instance_id=member.group_instance_id,
-        client_id=member.client_id,
-        client_host=member.client_host,
-        session_timeout_ms=member.session_timeout_ms,
-        rebalance_timeout_ms=member.rebalance_timeout_ms,
-        protocols=member.protocols,
-        assignment=member.assignment,
-    )
+    return MemberRecord(**_stored_fields(member))
+
+
+def _stored_fields(member: Member | MemberRecord) -> dict[str, Any]:
+    return {field.name: getattr(member, field.name) for field in fields(MemberRecord)}

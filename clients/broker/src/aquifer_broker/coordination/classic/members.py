@@ -33,8 +33,6 @@ class GroupMembers:
         self.pending: dict[str, int] = {}
         """Member ids given out that have not joined yet, with their deadline in ms."""
         self.leader_id: str | None = None
-        self.added = 0
-        """Total number of members that have ever joined."""
         self._members_bytes = 0
         self._supporters: Counter[str] = Counter()
         self._awaited: list[str] = []
@@ -77,7 +75,6 @@ class GroupMembers:
         """Adds a member; the first one leads."""
         self._members[member.member_id] = member
         self._count(member, 1)
-        self.added += 1
         self.pending.pop(member.member_id, None)
         if member.group_instance_id is not None:
             self._static[member.group_instance_id] = member.member_id
@@ -120,10 +117,6 @@ class GroupMembers:
         if was_leader:
             self.leader_id = member_id
 
-    def joined(self) -> list[Member]:
-        """Members whose JoinGroup waits for the others."""
-        return [member for member in self if member.join_reply is not None]
-
     @property
     def all_joined(self) -> bool:
         """Whether all members have joined."""
@@ -143,21 +136,25 @@ class GroupMembers:
         leader = self._members.get(self.leader_id) if self.leader_id is not None else None
         if leader is not None and leader.join_reply is not None:
             return True
-        joined = self.joined()
+        joined = [member for member in self if member.join_reply is not None]
         if not joined:
             return False
         self.leader_id = joined[0].member_id
         return True
 
-    def supports(self, protocol_type: str, names: Iterable[str], but: str | None = None) -> bool:
+    def supports(
+        self, protocol_type: str, names: Iterable[str], excluded_id: str | None = None
+    ) -> bool:
         """Whether these protocols are compatible with all members, excluding one."""
         names = set(names)
         if not protocol_type or not names:
             return False
-        other = next((member for member in self._members.values() if member.member_id != but), None)
+        other = next(
+            (member for member in self._members.values() if member.member_id != excluded_id), None
+        )
         if other is None:
             return True
-        excluded = self._members.get(but or "")
+        excluded = self._members.get(excluded_id or "")
         own = _names(excluded) if excluded else set()
         others = len(self) - (excluded is not None)
         return other.protocol_type == protocol_type and any(
@@ -171,11 +168,6 @@ class GroupMembers:
         for member in self:
             votes.update([next(name for name, _ in member.protocols if name in common)])
         return max(votes, key=lambda name: (votes[name], name == current), default=None)
-
-    @property
-    def protocol_type(self) -> str | None:
-        """Protocol type that the members have in common."""
-        return next((member.protocol_type for member in self), None)
 
     @property
     def longest_rebalance_timeout_ms(self) -> int:

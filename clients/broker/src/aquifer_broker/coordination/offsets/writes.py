@@ -17,7 +17,7 @@ from aquifer_broker.cluster.ports import OffsetStore
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.group_placement import GroupRefusedError
 
-_LOOK_S: Final = 5.0
+_VIEW_WAIT_S: Final = 5.0
 
 
 class CoordinatedOffsets:
@@ -80,7 +80,7 @@ class CoordinatedOffsets:
         if version is None:
             raise UnavailableError(error.message) from error
         wanted = int(version)
-        if not await self._view.wait_until(lambda: self._view.version >= wanted, _LOOK_S):
+        if not await self._view.wait_until(lambda: self._view.version >= wanted, _VIEW_WAIT_S):
             raise TimeoutError(
-                f"cluster version {wanted} was not received within {_LOOK_S:g} s"
+                f"cluster version {wanted} was not received within {_VIEW_WAIT_S:g} s"
             ) from error

@@ -44,7 +44,7 @@ class FetchBackoff:
         if not (failed or throttle_s) or any(partition.get("records") for partition in partitions):
             client.failed_fetches = 0
             return response
-        if client.failed_fetches and not client.hurried:
+        if client.failed_fetches and not client.long_polls_ended:
             delay_s = self._backoff.delay_s(client.failed_fetches)
             hurried = asyncio.Event()
             unwatch = client.watch(hurried.set)

@@ -129,7 +129,7 @@ class _ConsumerFetch:
                 catching_up = catch_up.check(fetch_pass.unsure) if fetch_pass.unsure else None
                 # Copies that are behind get the time of a remote read, or more while nothing else is there.
                 awaits_copies = catching_up is not None and not (
-                    client.hurried
+                    client.long_polls_ended
                     or (
                         loop.time() >= download_deadline_s and (size_bytes or fetch_pass.has_remote)
                     )
@@ -140,7 +140,7 @@ class _ConsumerFetch:
                     or fetch_pass.has_remote
                     or any(read.ends_the_wait for read in reads)
                     or denied == session.size
-                    or client.hurried
+                    or client.long_polls_ended
                     or loop.time() >= until_s
                 ):
                     return await self._respond(fetch_pass, entries, reads)

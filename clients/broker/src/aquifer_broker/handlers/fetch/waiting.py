@@ -42,7 +42,7 @@ async def wait_for_records(
     unwatch = client.watch(wakeup.set)
     timer = asyncio.get_running_loop().call_at(deadline_s, expire)
     try:
-        while not (is_due or client.hurried):
+        while not (is_due or client.long_polls_ended):
             while moved:
                 entry = moved.pop()
                 missing_bytes += new_bytes.get(entry, 0)

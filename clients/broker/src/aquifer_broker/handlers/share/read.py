@@ -81,7 +81,7 @@ class ShareRead:
                 undo.callback(share.hosted.subscribe(self._changed.set))
                 undo.callback(share.waiters.discard, self._changed)
                 share.waiters.add(self._changed)
-            while not client.hurried:
+            while not client.long_polls_ended:
                 self._changed.clear()
                 is_last = loop.time() >= deadline_s
                 must_poll = await self._attempt(0 if is_last else self._limits.min_bytes)
@@ -151,7 +151,7 @@ class ShareRead:
 
     def _acquire(self, key: PartitionKey, read: PartitionRead) -> None:
         share, session = self._shares[key], self._session
-        if share.is_stale or key not in session.fetching or session.client.hurried:
+        if share.is_stale or key not in session.fetching or session.client.long_polls_ended:
             return
         data = read.records
         try:

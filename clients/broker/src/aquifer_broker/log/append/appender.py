@@ -42,7 +42,7 @@ def append_records(
     # The data batches of one append come from one segment, so they are of one kind.
     is_diskless: bool | None = None
     markers: list[EndTxnMarker | None] = []
-    places: list[Coordinates | None] = []
+    coordinates: list[Coordinates | None] = []
     extra_bytes = 0
     for batch in batches:
         marker = stored = None
@@ -55,9 +55,9 @@ def append_records(
                 stored = coordinates_of(batch)
                 extra_bytes += stored.size_bytes - batch.size_bytes
         markers.append(marker)
-        places.append(stored)
+        coordinates.append(stored)
     if origin is not AppendOrigin.REPLICATION and (
-        earlier := _admit(state, batches, markers, places[0], origin)
+        earlier := _admit(state, batches, markers, coordinates[0], origin)
     ):
         return earlier
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
@@ -68,7 +68,9 @@ def append_records(
     if is_diskless is not None and is_diskless != (segment in state.segments.diskless):
         segment = _change_kind(state, resources, first_offset, now_ms)
     segment.append(plan.pieces, plan.batches, plan.size_bytes)
-    _update_state(state, segment, plan, zip(batches, plan.batches, markers, places, strict=True))
+    _update_state(
+        state, segment, plan, zip(batches, plan.batches, markers, coordinates, strict=True)
+    )
     state.log_end_offset = last_offset + 1
     if origin is not AppendOrigin.REPLICATION:
         offsets = range(first_offset, last_offset + 1)

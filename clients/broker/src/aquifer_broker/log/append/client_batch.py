@@ -108,8 +108,8 @@ async def validate_client_batch_async(
     work = work or RequestWork()
     work.check_budget()
     batch = _validate_header(records, config)
-    header = batch.header
-    codec, count, size_bytes = header[5] & CODEC_MASK, header[12], LOG_OVERHEAD_BYTES + header[1]
+    _, length, _, _, _, attributes, _, _, _, _, _, _, count = batch.header
+    codec, size_bytes = attributes & CODEC_MASK, LOG_OVERHEAD_BYTES + length
     if codec == _ZSTD and not allow_zstd:
         raise UnsupportedCompressionError("zstd requires Produce version 7 or later")
     inline_bytes = _INLINE_ENTROPY_BYTES if codec in _ENTROPY_CODECS else INLINE.size_bytes
@@ -141,7 +141,8 @@ def check_batch_size(batch: RecordBatch, config: LogConfig) -> None:
 def _only_batch(records: Buffer) -> RecordBatch:
     if len(records) >= BATCH_HEADER.size:
         header = BATCH_HEADER.unpack_from(records)
-        if header[3] == MAGIC and LOG_OVERHEAD_BYTES + header[1] == len(records):
+        _, length, _, magic = header[:4]
+        if magic == MAGIC and LOG_OVERHEAD_BYTES + length == len(records):
             return RecordBatch.with_header(records, header)
     if len(records) >= BATCH_PREFIX.size:
         _, length, _, magic = BATCH_PREFIX.unpack_from(records)

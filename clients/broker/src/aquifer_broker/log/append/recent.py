@@ -12,7 +12,7 @@ _MAX_APPEND_BYTES: Final = 128 << 10
 _APPENDS_PER_LOG: Final = 32
 
 
-class LogEnd:
+class LastAppends:
     """The last appends of one log, without a gap, each as its first offset, its end offset and its bytes."""
 
     __slots__ = ("appends",)
@@ -39,10 +39,12 @@ class RecentAppends:
     __slots__ = ("_kept", "_size_bytes")
 
     def __init__(self) -> None:
-        self._kept: deque[tuple[LogEnd, int, int]] = deque()
+        self._kept: deque[tuple[LastAppends, int, int]] = deque()
         self._size_bytes = 0
 
-    def add(self, log: LogEnd, offsets: range, pieces: Sequence[Buffer], size_bytes: int) -> None:
+    def add(
+        self, log: LastAppends, offsets: range, pieces: Sequence[Buffer], size_bytes: int
+    ) -> None:
         """A large append is not kept: reading it from the page cache costs no more than copying it here."""
         appends = log.appends
         if size_bytes > _MAX_APPEND_BYTES or (appends and appends[-1][1] != offsets.start):

@@ -9,8 +9,6 @@ from aquifer_core.formats.log_dir.checkpoint import format_checkpoint, parse_che
 
 from aquifer_broker.log.atomic_file import write_atomically
 
-__all__ = ["CleanerCheckpoint"]
-
 _NAME: Final = "cleaner-checkpoint"
 
 

@@ -32,8 +32,6 @@ from aquifer_broker.log.segments.transaction_index_file import TransactionIndexF
 from aquifer_broker.log.state import LogState
 from aquifer_broker.log.values import AppendedBatch
 
-__all__ = ["CleanerSettings", "LogCompactor"]
-
 logger = structlog.get_logger(__name__)
 
 _THROTTLE_STEP_S: Final = 0.05

@@ -33,14 +33,6 @@ from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.segments.segment import LogSegment
 from aquifer_broker.log.state import LogState
 
-__all__ = [
-    "STAGING_NAME",
-    "discard_staging",
-    "recover_kafka_swaps",
-    "recover_swaps",
-    "swap_segments",
-]
-
 logger = structlog.get_logger(__name__)
 
 STAGING_NAME: Final = "cleaning"

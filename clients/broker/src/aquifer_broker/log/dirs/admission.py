@@ -152,8 +152,8 @@ def _missing(
         for path in dict.fromkeys((*paths, *ids))
         if path in ids or path not in given_up
     ]
-    for dir_id in missing:
-        logger.error("log_dir_missing", log_dir=dir_id)
+    for description in missing:
+        logger.error("log_dir_missing", log_dir=description)
     return missing
 
 

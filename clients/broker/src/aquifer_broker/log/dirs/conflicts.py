@@ -8,7 +8,7 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.log.dirs.discovery import FoundLog, copies_of_one_move
 from aquifer_broker.log.dirs.log_dir import STRAY_SUFFIX, LogDir
-from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, remove_note
+from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, remove_marker
 from aquifer_broker.log.errors import LogStorageError
 
 logger = structlog.get_logger(__name__)
@@ -32,7 +32,7 @@ class ConflictingLogs:
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
         """The conflicting partitions that have a directory in a log dir."""
         for key, found in self._found.items():
-            if any(candidate.home is log_dir for candidate in found):
+            if any(candidate.log_dir is log_dir for candidate in found):
                 yield key
 
     def sort_out(self, key: _Key, found: Iterable[FoundLog]) -> FoundLog | None:
@@ -44,8 +44,8 @@ class ConflictingLogs:
             _put_aside(key, other)
             rivals.remove(other)
         if len(rivals) == 1 and not self._may_be_behind(rivals[0]):
-            with suppress(LogStorageError), rivals[0].home.guard:
-                remove_note(rivals[0].path, MOVING_TO_NAME)
+            with suppress(LogStorageError), rivals[0].log_dir.guard:
+                remove_marker(rivals[0].path, MOVING_TO_NAME)
             return rivals[0]
         self._found[key] = rivals
         return None
@@ -83,7 +83,7 @@ class ConflictingLogs:
 
 
 def _put_aside(key: _Key, found: FoundLog) -> None:
-    found.home.checkpoints.forget(key)
+    found.log_dir.checkpoints.forget(key)
     # If the dir has failed meanwhile, the directory is found again at the next start.
-    with suppress(LogStorageError), found.home.guard:
-        found.home.put_aside(found.path, STRAY_SUFFIX)
+    with suppress(LogStorageError), found.log_dir.guard:
+        found.log_dir.put_aside(found.path, STRAY_SUFFIX)

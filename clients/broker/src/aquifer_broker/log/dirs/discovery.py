@@ -8,7 +8,7 @@ from aquifer_core.formats.log_dir.segment_files import LOG_SUFFIX
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
-from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, MOVING_TO_NAME, read_note
+from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, MOVING_TO_NAME, read_marker
 from aquifer_broker.log.errors import LogStorageError
 
 
@@ -23,7 +23,7 @@ class FoundLog:
         reach: Name and size of the last segment file.
     """
 
-    home: LogDir
+    log_dir: LogDir
     path: Path
     topic_id: KafkaUuid | None
     moved_from: KafkaUuid | None
@@ -31,22 +31,27 @@ class FoundLog:
     reach: tuple[str, int]
 
     @classmethod
-    def read(cls, home: LogDir, path: Path) -> "FoundLog":
+    def read(cls, log_dir: LogDir, path: Path) -> "FoundLog":
         """Inspect a directory; a disk failure leaves its state unknown. Blocks."""
         try:
-            with home.guard:
+            with log_dir.guard:
                 segments = sorted(file for file in path.iterdir() if file.suffix == LOG_SUFFIX)
                 return cls(
-                    home=home,
+                    log_dir=log_dir,
                     path=path,
                     topic_id=read_topic_id(path),
-                    moved_from=read_note(path, MOVED_FROM_NAME),
-                    moving_to=read_note(path, MOVING_TO_NAME),
+                    moved_from=read_marker(path, MOVED_FROM_NAME),
+                    moving_to=read_marker(path, MOVING_TO_NAME),
                     reach=(segments[-1].name, segments[-1].stat().st_size) if segments else ("", 0),
                 )
         except LogStorageError:
             return cls(
-                home=home, path=path, topic_id=None, moved_from=None, moving_to=None, reach=("", 0)
+                log_dir=log_dir,
+                path=path,
+                topic_id=None,
+                moved_from=None,
+                moving_to=None,
+                reach=("", 0),
             )
 
 
@@ -59,6 +64,6 @@ def copies_of_one_move(found: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] |
     candidates = list(found)
     for new in candidates:
         for old in candidates:
-            if old is not new and old.home.id == new.moved_from and old.topic_id == new.topic_id:
+            if old is not new and old.log_dir.id == new.moved_from and old.topic_id == new.topic_id:
                 return (old, new) if old.reach > new.reach else (new, old)
     return None

@@ -18,7 +18,7 @@ from aquifer_core.runtime.limits import TokenBucket
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.dirs.guard import LogGuard
-from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, leave_note
+from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, write_marker
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.producers.snapshots import snapshot_path
@@ -131,7 +131,7 @@ class LogCopy:
             CleanerCheckpoint().save(self.target)
         if is_check_due(self._state.directory):
             require_check(self.target)
-        leave_note(self.target, MOVED_FROM_NAME, self._source_id)
+        write_marker(self.target, MOVED_FROM_NAME, self._source_id)
         write_atomically(self.target / PARTITION_METADATA_NAME, format_partition_metadata(topic_id))
         fsync_directory(self.target)
 

@@ -15,7 +15,7 @@ from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
 from aquifer_broker.log.dirs.conflicts import ConflictingLogs
 from aquifer_broker.log.dirs.discovery import FoundLog
 from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
-from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_note
+from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_marker
 from aquifer_broker.log.dirs.trash import NOTE_NAME
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 
@@ -41,12 +41,7 @@ class LogDirSet:
         on_offline: Callable[[Path], None],
         lost: Collection[KafkaUuid] = (),
     ) -> None:
-        """Initialize.
-
-        Args:
-            paths: `log.dirs`.
-            lost: Directory ids that the operator declared lost.
-        """
+        """`paths` is `log.dirs`, and `lost` has the directory ids that the operator declared lost."""
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
         self._broker_id = broker_id
         self._cluster_id = cluster_id
@@ -55,7 +50,7 @@ class LogDirSet:
         self._lost = frozenset(lost)
         self._missing: Sequence[str] = ()
         self._given_up: frozenset[KafkaUuid] = frozenset()
-        self._homes: dict[_Key, LogDir] = {}
+        self._dir_by_partition: dict[_Key, LogDir] = {}
         # Includes new logs that `prepare` has not finished.
         self._load: defaultdict[LogDir, set[_Key]] = defaultdict(set)
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
@@ -123,15 +118,15 @@ class LogDirSet:
 
     def has(self, key: _Key) -> bool:
         """Whether a partition has one directory."""
-        return key in self._homes
+        return key in self._dir_by_partition
 
     def topic_id_of(self, key: _Key) -> KafkaUuid | None:
         """The topic id in a partition's directory, where it can be read."""
         return self._topic_ids[key]
 
-    def home_of(self, key: _Key) -> LogDir:
+    def dir_of(self, key: _Key) -> LogDir:
         """The dir that holds a partition."""
-        return self._homes[key]
+        return self._dir_by_partition[key]
 
     def check_online(self, key: _Key) -> None:
         """Checks that a partition's directory is known and online.
@@ -139,8 +134,8 @@ class LogDirSet:
         Raises:
             LogStorageError: It is unknown or offline.
         """
-        if (home := self._homes.get(key)) is not None:
-            home.guard.check()
+        if (log_dir := self._dir_by_partition.get(key)) is not None:
+            log_dir.guard.check()
         elif key in self._refused:
             raise LogStorageError(self._refused[key])
 
@@ -156,7 +151,7 @@ class LogDirSet:
         except LogStorageError as error:
             self._refuse(key, error.message)
         if found is not None:
-            self._set_home(key, found.home)
+            self._set_dir(key, found.log_dir)
             self._topic_ids[key] = found.topic_id
 
     def disown(self, key: _Key) -> None:
@@ -178,36 +173,36 @@ class LogDirSet:
             InvalidConfigurationError: The requested dir is not in `log.dirs`.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        home = self._homes.get(key)
-        if home is not None:
-            home.guard.check()
-            return home
+        log_dir = self._dir_by_partition.get(key)
+        if log_dir is not None:
+            log_dir.guard.check()
+            return log_dir
         if self._missing and not is_new:
             self._refuse(
                 key,
                 f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._missing)}",
             )
         if wanted is not None:
-            home = self.find(wanted)
-            self._check_name_is_free(home, key)
-            return home
+            log_dir = self.find(wanted)
+            self._check_name_is_free(log_dir, key)
+            return log_dir
         if not self.online:
             raise LogStorageError("every log dir is offline")
-        home = min(self.online, key=lambda log_dir: len(self._load[log_dir]))
-        self._check_name_is_free(home, key)
-        self._count_in(home, key)
-        return home
+        log_dir = min(self.online, key=lambda online: len(self._load[online]))
+        self._check_name_is_free(log_dir, key)
+        self._count_in(log_dir, key)
+        return log_dir
 
-    def prepare(self, home: LogDir, topic_id_partition: TopicIdPartition) -> Path:
+    def prepare(self, log_dir: LogDir, topic_id_partition: TopicIdPartition) -> Path:
         """The partition's directory, created if needed. Blocks.
 
         Raises:
             OSError: The disk failed.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        path = home.create_partition(*key, topic_id_partition.topic_id)
+        path = log_dir.create_partition(*key, topic_id_partition.topic_id)
         (path / NOTE_NAME).unlink(missing_ok=True)
-        self._set_home(key, home)
+        self._set_dir(key, log_dir)
         self._topic_ids[key] = topic_id_partition.topic_id
         self._refused.pop(key, None)
         return path
@@ -219,15 +214,15 @@ class LogDirSet:
             LogStorageError: The dir is offline; the partition is forgotten anyway.
             TooManyOpenFilesError: It was renamed, but not durably.
         """
-        home = self._homes.pop(key, None)
+        log_dir = self._dir_by_partition.pop(key, None)
         self._topic_ids.pop(key, None)
-        if home is None:
+        if log_dir is None:
             return None
-        self._load[home].discard(key)
-        home.checkpoints.forget(key)
-        with home.guard:
-            path = home.path / partition_directory(*key)
-            return home.put_aside(path, suffix) if path.exists() else None
+        self._load[log_dir].discard(key)
+        log_dir.checkpoints.forget(key)
+        with log_dir.guard:
+            path = log_dir.path / partition_directory(*key)
+            return log_dir.put_aside(path, suffix) if path.exists() else None
 
     def find(self, path: Path) -> LogDir:
         """Finds an online log dir.
@@ -244,10 +239,10 @@ class LogDirSet:
             raise LogStorageError(f"log dir {path} is offline")
         raise InvalidConfigurationError(f"{path} is not one of log.dirs")
 
-    def rehome(self, key: _Key, home: LogDir) -> None:
+    def record_move(self, key: _Key, log_dir: LogDir) -> None:
         """Records that a partition was moved to another dir."""
-        self._homes[key].checkpoints.forget(key)
-        self._set_home(key, home)
+        self._dir_by_partition[key].checkpoints.forget(key)
+        self._set_dir(key, log_dir)
 
     def close(self, logs: Collection[CheckpointedLog], failed: Collection[Path]) -> None:
         """Writes the checkpoints, marks dirs clean and unlocks them. Blocks.
@@ -265,14 +260,14 @@ class LogDirSet:
             finally:
                 log_dir.close()
 
-    def _set_home(self, key: _Key, home: LogDir) -> None:
-        self._homes[key] = home
-        self._count_in(home, key)
+    def _set_dir(self, key: _Key, log_dir: LogDir) -> None:
+        self._dir_by_partition[key] = log_dir
+        self._count_in(log_dir, key)
 
-    def _count_in(self, home: LogDir, key: _Key) -> None:
-        self._load[home].add(key)
+    def _count_in(self, log_dir: LogDir, key: _Key) -> None:
+        self._load[log_dir].add(key)
         for other in self._dirs:
-            if other is not home:
+            if other is not log_dir:
                 self._load[other].discard(key)
 
     def _finish(
@@ -280,7 +275,7 @@ class LogDirSet:
     ) -> None:
         here = [log for log in logs if log.directory.parent == log_dir.path]
         opened = {(log.topic_id_partition.topic, log.topic_id_partition.partition) for log in here}
-        found = {key for key, home in self._homes.items() if home is log_dir}
+        found = {key for key, holder in self._dir_by_partition.items() if holder is log_dir}
         unopened = found.union(self._rivals.in_dir(log_dir)) - opened
         with log_dir.guard:
             log_dir.checkpoints.take(here)
@@ -297,15 +292,15 @@ class LogDirSet:
             on_offline=lambda guard: self._on_offline(guard.path),
         )
 
-    def _check_name_is_free(self, home: LogDir, key: _Key) -> None:
-        if not home.ignores_case:
+    def _check_name_is_free(self, log_dir: LogDir, key: _Key) -> None:
+        if not log_dir.ignores_case:
             return
         topic, partition = key
-        for other, number in tuple(self._load[home]):
+        for other, number in tuple(self._load[log_dir]):
             if number == partition and other != topic and other.lower() == topic.lower():
                 self._refuse(
                     key,
-                    f"topics {topic!r} and {other!r} would share a directory in {home.path}, whose"
+                    f"topics {topic!r} and {other!r} would share a directory in {log_dir.path}, whose"
                     " file system ignores case: delete the new topic and choose another name",
                 )
 
@@ -319,18 +314,20 @@ class LogDirSet:
         log_dir.checkpoints.keep_only(partitions)
         for key, path in partitions.items():
             self._topic_ids[key] = read_topic_id(path)
-            if has_note(path, MOVING_TO_NAME):
+            if has_marker(path, MOVING_TO_NAME):
                 self._moving.add(key)
             yield key, path
 
     def _adopt(self, key: _Key, places: Sequence[tuple[LogDir, Path]]) -> None:
         if len(places) == 1 and key not in self._moving:
-            self._set_home(key, places[0][0])
+            self._set_dir(key, places[0][0])
             return
         del self._topic_ids[key]
-        found = self._rivals.sort_out(key, [FoundLog.read(home, path) for home, path in places])
+        found = self._rivals.sort_out(
+            key, [FoundLog.read(log_dir, path) for log_dir, path in places]
+        )
         if found is not None:
-            self._set_home(key, found.home)
+            self._set_dir(key, found.log_dir)
             self._topic_ids[key] = found.topic_id
 
     def _may_be_behind(self, found: FoundLog) -> bool:

@@ -18,7 +18,7 @@ MOVING_TO_NAME: Final = "moving-to"
 """Written to the old directory before the switch: while the new dir is offline, this copy may be stale."""
 
 
-def leave_note(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
+def write_marker(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
     """Writes a marker durably. Blocks.
 
     Raises:
@@ -27,12 +27,12 @@ def leave_note(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
     write_atomically(directory / name, str(log_dir_id).encode())
 
 
-def has_note(directory: Path, name: str) -> bool:
+def has_marker(directory: Path, name: str) -> bool:
     """Whether a marker exists. Blocks."""
     return (directory / name).exists()
 
 
-def remove_note(directory: Path, name: str) -> None:
+def remove_marker(directory: Path, name: str) -> None:
     """Removes a marker durably. Idempotent. Blocks.
 
     Raises:
@@ -42,7 +42,7 @@ def remove_note(directory: Path, name: str) -> None:
     fsync_directory(directory)
 
 
-def read_note(directory: Path, name: str) -> KafkaUuid | None:
+def read_marker(directory: Path, name: str) -> KafkaUuid | None:
     """The directory id in a marker; zero if unreadable, None if missing. Blocks.
 
     Raises:

@@ -51,12 +51,7 @@ class LogMoves:
         resources_of: Callable[[LogDir], LogResources],
         moved: Callable[[PartitionLog, LogDir, Path], Awaitable[None]],
     ) -> None:
-        """Initialize.
-
-        Args:
-            resources_of: Returns the shared resources of a log dir.
-            moved: Called after a move, with the old directory.
-        """
+        """`resources_of` returns the shared resources of a log dir. `moved` is called after a move, with the old directory."""
         self._resources_of = resources_of
         self._moved = moved
         self.throttle = TokenBucket(None)
@@ -93,12 +88,6 @@ class LogMoves:
         move = self._moves.pop(key, None)
         if move is not None:
             move.task.cancel()
-            await asyncio.wait([move.task])
-
-    async def wait(self, key: tuple[str, int]) -> None:
-        """Returns when no move of a log is in progress."""
-        move = self._moves.get(key)
-        if move is not None:
             await asyncio.wait([move.task])
 
     async def close(self) -> None:

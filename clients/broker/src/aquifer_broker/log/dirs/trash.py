@@ -38,7 +38,7 @@ class TrashedLog:
     """
 
     topic_id_partition: TopicIdPartition
-    home: LogDir
+    log_dir: LogDir
     directory: Path
     log_start_offset: int
     delete_delay_ms: int = 0
@@ -68,7 +68,7 @@ class LogTrash:
 
     def topic_ids(self) -> set[KafkaUuid]:
         """Returns the topics that have a log here."""
-        return {log.topic_id for log in tuple(self._logs)}
+        return {partition.topic_id for partition in tuple(self._logs)}
 
     def of_topics(self, topic_ids: Collection[KafkaUuid]) -> list[TrashedLog]:
         """Returns their logs."""
@@ -78,13 +78,13 @@ class LogTrash:
         """Whether a partition has a log here."""
         return topic_id_partition in self._logs
 
-    def load(self, homes: Iterable[LogDir]) -> None:
+    def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds what earlier processes have left. Blocks."""
         found: list[tuple[float, TrashedLog]] = []
-        for home in homes:
-            with suppress(LogStorageError), home.guard:
+        for log_dir in log_dirs:
+            with suppress(LogStorageError), log_dir.guard:
                 found += filter(
-                    None, (_read(home, path) for path in home.path.glob(f"*{STRAY_SUFFIX}"))
+                    None, (_read(log_dir, path) for path in log_dir.path.glob(f"*{STRAY_SUFFIX}"))
                 )
         for _, log in sorted(found, key=lambda pair: pair[0]):
             self._logs[log.topic_id_partition] = log
@@ -105,7 +105,7 @@ class LogTrash:
         for key, log in tuple(self._logs.items()):
             if key.topic_id in topic_ids and key not in known:
                 del self._logs[key]
-                with suppress(LogStorageError), log.home.guard:
+                with suppress(LogStorageError), log.log_dir.guard:
                     (log.directory / NOTE_NAME).unlink(missing_ok=True)
 
     def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
@@ -117,39 +117,39 @@ class LogTrash:
         log = self._logs.get(topic_id_partition)
         if log is None:
             return None
-        home = log.home
-        with home.guard:
+        log_dir = log.log_dir
+        with log_dir.guard:
             if is_there := log.directory.exists():
                 # First, so that records below the log start stay deleted after a crash.
-                home.checkpoints.take([log])
-                home.checkpoints.save()
+                log_dir.checkpoints.take([log])
+                log_dir.checkpoints.save()
                 name = partition_directory(topic_id_partition.topic, topic_id_partition.partition)
-                log.directory.rename(home.path / name)
-                fsync_directory(home.path)
+                log.directory.rename(log_dir.path / name)
+                fsync_directory(log_dir.path)
         del self._logs[topic_id_partition]
-        return home if is_there else None
+        return log_dir if is_there else None
 
     def give_up(self, log: TrashedLog) -> Path | None:
         """Forgets a log. If it is proven, it is renamed for deletion, and its new path is returned. Blocks."""
         if self._logs.get(log.topic_id_partition) is not log:
             return None
         del self._logs[log.topic_id_partition]
-        with suppress(LogStorageError), log.home.guard:
+        with suppress(LogStorageError), log.log_dir.guard:
             if log.is_proven and log.directory.exists():
                 name = log.directory.name.removesuffix(STRAY_SUFFIX)
                 return log.directory.rename(log.directory.with_name(name[:248] + DELETE_SUFFIX))
         return None
 
-    def crowding(self) -> list[TrashedLog]:
+    def evictions_for_space(self) -> list[TrashedLog]:
         """Returns the oldest logs that must go for each disk to have its share of free space. Blocks."""
-        by_home: defaultdict[LogDir, list[TrashedLog]] = defaultdict(list)
+        by_dir: defaultdict[LogDir, list[TrashedLog]] = defaultdict(list)
         for log in tuple(self._logs.values()):
             if log.is_proven:
-                by_home[log.home].append(log)
+                by_dir[log.log_dir].append(log)
         chosen = []
-        for home, logs in by_home.items():
+        for log_dir, logs in by_dir.items():
             with suppress(OSError):
-                usage = shutil.disk_usage(home.path)
+                usage = shutil.disk_usage(log_dir.path)
                 lacking = usage.total * _MIN_FREE - usage.free
                 for log in logs:
                     if lacking <= 0:
@@ -159,7 +159,7 @@ class LogTrash:
         return chosen
 
 
-def _read(home: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
+def _read(log_dir: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
     """Returns a stray with a valid note, and the time of that."""
     try:
         note = json.loads((path / NOTE_NAME).read_bytes())
@@ -167,7 +167,7 @@ def _read(home: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
             return None
         log = TrashedLog(
             topic_id_partition=TopicIdPartition(topic_id, note["topic"], int(note["partition"])),
-            home=home,
+            log_dir=log_dir,
             directory=path,
             log_start_offset=int(note["log_start_offset"]),
         )

@@ -27,7 +27,7 @@ _POSITION_AND_CRC: Final = struct.Struct(">II")
 # Base offset, length and leader epoch, which are outside the CRC.
 _HEAD: Final = struct.Struct(">qii")
 
-Find = Callable[[WalFileId, int, int], Buffer | None]
+ReadCached = Callable[[WalFileId, int, int], Buffer | None]
 """The bytes at a position and of a size in a WAL file, if they are at hand."""
 
 
@@ -79,7 +79,7 @@ class WalBatches:
         self.offsets.append(end_offset)
         self.max_timestamps.append(max_timestamp_ms)
         self.logical_positions.append(self.logical_positions[-1] + size_bytes)
-        if (epoch := file[0]) != self.newest_epoch:
+        if (epoch := file.epoch) != self.newest_epoch:
             self.oldest_epoch = min(self.oldest_epoch, epoch)
             self.newest_epoch = max(self.newest_epoch, epoch)
 
@@ -99,7 +99,8 @@ class WalBatches:
         sizes = [end - start for start, end in pairwise(self.logical_positions)]
         for number in numbers:
             at = number * PLACE.size
-            batch = filler(self.offsets_of(number), PLACE.unpack_from(self._places, at)[3])
+            _, _, _, leader_epoch, _ = PLACE.unpack_from(self._places, at)
+            batch = filler(self.offsets_of(number), leader_epoch)
             other._places[at : at + PLACE.size] = other._keep(batch)
             other.files[number], sizes[number] = None, batch.size_bytes
             other.max_timestamps[number] = batch.max_timestamp_ms
@@ -120,12 +121,12 @@ class WalBatches:
     def offsets_of(self, number: int) -> range:
         """The offsets of one batch."""
         end_offset = self.offsets[number + 1]
-        delta = PLACE.unpack_from(self._places, number * PLACE.size)[2]
+        _, _, delta, _, _ = PLACE.unpack_from(self._places, number * PLACE.size)
         return range(end_offset - 1 - delta, end_offset)
 
     def append_time_of(self, number: int) -> int:
         """The log's append time of a batch; -1 if it has its producer's timestamps."""
-        is_stamped = PLACE.unpack_from(self._places, number * PLACE.size)[4]
+        *_, is_stamped = PLACE.unpack_from(self._places, number * PLACE.size)
         return self.max_timestamps[number] if is_stamped else -1
 
     def size_of(self, batches: range) -> int:
@@ -156,7 +157,7 @@ class WalBatches:
             end = start + len(place) - 1
         return None
 
-    def materialise(self, batches: range, find: Find) -> bytes:
+    def materialise(self, batches: range, find: ReadCached) -> bytes:
         """The batches as a classic log would hold them, up to the first that `find` lacks or has other bytes for."""
         files, places, positions = self.files, self._places, self.logical_positions
         pieces: list[Buffer] = []

@@ -64,8 +64,8 @@ class DisklessLog(WalRecords):
             segment = state.segments.diskless.get(candidate)
             if segment is None:
                 with self._guard:
-                    place = candidate.find_records(offset, bound)
-                if place is not None and not place.is_empty:
+                    location = candidate.find_records(offset, bound)
+                if location is not None and not location.is_empty:
                     return None
             elif offset < segment.end_offset:
                 return segment, range(segment.number_of(offset), segment.number_of(bound))

@@ -153,10 +153,10 @@ class WalRecords(ABC):
 
     def prepare(self, offset: int, isolation: FetchIsolation, reach_bytes: int) -> Missing | None:
         """The download, if any, that a read at an offset needs for its first batch or for `reach_bytes`."""
-        located = self.locate(offset, isolation)
-        if located is None or not located[1] or self.source is None:
+        segment, batches = self.locate(offset, isolation) or (None, range(0))
+        if segment is None or not batches or self.source is None:
             return None
-        return self.source.prepare(located[0], located[0].limited(located[1], reach_bytes))
+        return self.source.prepare(segment, segment.limited(batches, reach_bytes))
 
     async def read(
         self, located: Located, max_bytes: int, *, min_one_batch: bool, isolation: FetchIsolation

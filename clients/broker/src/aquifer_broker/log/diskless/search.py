@@ -31,11 +31,11 @@ async def find_newest(
     state: BaseState,
     segments: Iterable[WalBatches],
     search: Callable[[int], Awaitable[TimestampAndOffset | None]],
-    least_ms: int = -1,
+    min_ms: int = -1,
 ) -> TimestampAndOffset | None:
-    """Has `search` look for the largest readable timestamp of the segments, or else for `least_ms`."""
+    """Has `search` look for the largest readable timestamp of the segments, or else for `min_ms`."""
     while True:
-        newest_ms = least_ms
+        newest_ms = min_ms
         for segment in segments:
             batches = _readable(state, segment)
             times_ms = segment.max_timestamps[batches.start : batches.stop]

@@ -57,10 +57,10 @@ def mark_snapshot_deleted(directory: Path, offset: int) -> list[Path]:
         return []
 
 
-def remove_snapshots_above(directory: Path, offset: int, *, but: int | None = None) -> None:
+def remove_snapshots_above(directory: Path, offset: int, *, keep: int | None = None) -> None:
     """Removes snapshots of records that the log no longer has, optionally keeping one."""
     for found in snapshot_offsets(directory):
-        if found > offset and found != but:
+        if found > offset and found != keep:
             snapshot_path(directory, found).unlink(missing_ok=True)
 
 
@@ -117,15 +117,15 @@ def _newest_state(directory: Path, end_offset: int) -> ProducerState:
 def _replay(segment: LogSegment, producers: ProducerState, end_offset: int) -> None:
     start = max(producers.map_end_offset, segment.base_offset)
     position = segment.offset_index.lookup(start).position
-    place = find_batch(segment.log_file, position, start)
-    while place is not None and place.base_offset < end_offset:
-        if place.producer_id >= 0:
-            _apply(segment, producers, place)
-        producers.map_end_offset = place.last_offset + 1
-        place = next_batch(segment.log_file, place.end_position)
+    location = find_batch(segment.log_file, position, start)
+    while location is not None and location.base_offset < end_offset:
+        if location.producer_id >= 0:
+            _apply(segment, producers, location)
+        producers.map_end_offset = location.last_offset + 1
+        location = next_batch(segment.log_file, location.end_position)
 
 
-def _apply(segment: LogSegment, producers: ProducerState, place: BatchLocation) -> None:
-    batch = read_batch(segment.log_file, place)
+def _apply(segment: LogSegment, producers: ProducerState, location: BatchLocation) -> None:
+    batch = read_batch(segment.log_file, location)
     marker = marker_of(batch)
     producers.apply(batch, AppendedBatch.of(batch), marker)

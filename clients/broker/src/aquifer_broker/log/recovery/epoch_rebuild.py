@@ -20,11 +20,11 @@ def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
     for segment in segments:
         position = 0
         try:
-            while (place := next_batch(segment.log_file, position)) is not None:
-                if place.leader_epoch > latest:
-                    latest = place.leader_epoch
-                    epochs.assign(latest, place.base_offset)
-                position = place.end_position
+            while (location := next_batch(segment.log_file, position)) is not None:
+                if location.leader_epoch > latest:
+                    latest = location.leader_epoch
+                    epochs.assign(latest, location.base_offset)
+                position = location.end_position
         except CorruptRecordError:
             # Corruption inside a cleanly closed segment; a read will report it.
             pass

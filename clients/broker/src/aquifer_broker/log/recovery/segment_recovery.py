@@ -42,10 +42,10 @@ def recover_segment(
     file, position, next_offset = segment.log_file, 0, segment.base_offset
     while True:
         try:
-            place = next_batch(file, position)
-            if place is None:
+            location = next_batch(file, position)
+            if location is None:
                 break
-            batch = read_batch(file, place)
+            batch = read_batch(file, location)
             marker = _checked(batch, next_offset, bound)
         except CorruptRecordError as error:
             logger.warning(
@@ -61,7 +61,7 @@ def recover_segment(
         completed = producers.apply(batch, appended, marker)
         if completed is not None and completed.is_aborted:
             segment.transaction_index.append(producers.aborted_transaction(completed))
-        position, next_offset = place.end_position, batch.next_offset
+        position, next_offset = location.end_position, batch.next_offset
     cut = file.size_bytes - position
     if cut:
         file.truncate(position)

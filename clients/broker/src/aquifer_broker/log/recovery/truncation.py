@@ -121,7 +121,7 @@ async def restart_log(
         await on_disk(_prepare_restart, state, producers, new_epochs)
     for segment in state.segments:
         _remove_now(state, segment)
-    remove_snapshots_above(state.directory, -1, but=offset)
+    remove_snapshots_above(state.directory, -1, keep=offset)
     state.segments.add(
         LogSegment(
             state.directory, offset, state.config, now_ms=resources.clock.now_ms(), create=True

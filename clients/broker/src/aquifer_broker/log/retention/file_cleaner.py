@@ -33,9 +33,6 @@ class FileCleaner:
         self._jobs: list[_Job] = []
         self._scheduled = 0
 
-    def __len__(self) -> int:
-        return len(self._jobs)
-
     def schedule(
         self, paths: Sequence[Path], delay_ms: int, release: Callable[[], None] | None = None
     ) -> None:

@@ -44,10 +44,10 @@ def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | Non
     while position + BATCH_HEADER_BYTES <= file.size_bytes:
         if position - start + BATCH_HEADER_BYTES > len(window):
             window, start = file.read_now(position, _WINDOW_BYTES), position
-        place = _place(file, window, position - start, position)
-        if place is None or place.last_offset >= offset:
-            return place
-        position = place.end_position
+        location = _location(file, window, position - start, position)
+        if location is None or location.last_offset >= offset:
+            return location
+        position = location.end_position
     return None
 
 
@@ -60,7 +60,7 @@ def next_batch(file: LogFile, position: int) -> BatchLocation | None:
     header = file.read_now(position, BATCH_HEADER_BYTES)
     if len(header) < BATCH_HEADER_BYTES:
         return None
-    return _place(file, header, 0, position)
+    return _location(file, header, 0, position)
 
 
 def last_empty_batch(file: LogFile, first: BatchLocation, bound: int) -> BatchLocation:
@@ -79,16 +79,16 @@ def last_empty_batch(file: LogFile, first: BatchLocation, bound: int) -> BatchLo
     return next_batch(file, end - BATCH_HEADER_BYTES) or first
 
 
-def read_batch(file: LogFile, place: BatchLocation) -> RecordBatch:
+def read_batch(file: LogFile, location: BatchLocation) -> RecordBatch:
     """Read the whole batch at a location.
 
     Raises:
         CorruptRecordError: The bytes are not a valid batch.
     """
-    return RecordBatch(file.read_now(place.position, place.end_position - place.position))
+    return RecordBatch(file.read_now(location.position, location.end_position - location.position))
 
 
-def _place(file: LogFile, window: bytes, index: int, position: int) -> BatchLocation | None:
+def _location(file: LogFile, window: bytes, index: int, position: int) -> BatchLocation | None:
     if len(window) - index < BATCH_HEADER_BYTES:
         return None
     fields = _HEADER.unpack_from(window, index)

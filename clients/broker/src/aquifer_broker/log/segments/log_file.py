@@ -116,17 +116,12 @@ class LogFile:
         else:
             self._close_now()
 
-    @staticmethod
-    def _read_into(descriptor: int, buffer: bytearray, position: int) -> int:
-        try:
-            return os.preadv(descriptor, [buffer], position, os.RWF_NOWAIT)
-        except BlockingIOError:
-            return 0
-
     def _read_cached(self, buffer: bytearray, position: int) -> int | None:
         """Reads from the page cache only; nothing if the file system does not support that."""
         try:
-            return self._read_into(self.descriptor, buffer, position)
+            return os.preadv(self.descriptor, [buffer], position, os.RWF_NOWAIT)
+        except BlockingIOError:
+            return 0
         except OSError as error:
             if error.errno not in _NOWAIT_REFUSED:
                 raise

@@ -227,8 +227,8 @@ class LogSegment:
         """Where the batch that `find` returns begins; the size of the file past the last batch."""
         if self._recent is not None and (position := self._recent.position_of(offset)) is not None:
             return position
-        place = self.find(offset)
-        return self.size_bytes if place is None else place.position
+        location = self.find(offset)
+        return self.size_bytes if location is None else location.position
 
     def without_partial_batch(self, position: int, size: int) -> int:
         """The size of the whole batches in a range, where that is known without reading it; otherwise `size`."""
@@ -237,14 +237,14 @@ class LogSegment:
 
     def find_records(self, offset: int, bound: int) -> BatchLocation | None:
         """As `find`, among the batches below `bound`: the first with records, or else the last empty one."""
-        place = self.find(offset)
-        if place is None or place.last_offset >= bound:
+        location = self.find(offset)
+        if location is None or location.last_offset >= bound:
             return None
-        if not place.is_empty:
-            return place
-        place = last_empty_batch(self.log_file, place, bound)
-        following = next_batch(self.log_file, place.end_position)
-        return place if following is None or following.last_offset >= bound else following
+        if not location.is_empty:
+            return location
+        location = last_empty_batch(self.log_file, location, bound)
+        following = next_batch(self.log_file, location.end_position)
+        return location if following is None or following.last_offset >= bound else following
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
         """Offset, exclusive, that a read of bytes cannot reach past (for aborted transactions, Kafka's RemoteLogManager)."""
@@ -276,21 +276,21 @@ class LogSegment:
         """
         last = self.base_offset - 1
         position = self.offset_index.last_entry.position
-        while (place := next_batch(self.log_file, position)) is not None:
-            last, position = place.last_offset, place.end_position
+        while (location := next_batch(self.log_file, position)) is not None:
+            last, position = location.last_offset, location.end_position
         if position < self.size_bytes:
             raise CorruptRecordError(f"{self.log_file.path.name}: incomplete batch at {position}")
         return last + 1
 
     def truncate(self, offset: int) -> int:
         """Drops batches from the one that holds an offset on; returns the bytes dropped."""
-        place, self._recent = self.find(offset), None
-        dropped = 0 if place is None else self.size_bytes - place.position
+        location, self._recent = self.find(offset), None
+        dropped = 0 if location is None else self.size_bytes - location.position
         self.offset_index_file.truncate(self.offset_index.truncated_size_bytes(offset))
         self.time_index_file.truncate(self.time_index.truncated_size_bytes(offset))
         self.transaction_index.truncate(offset)
-        if place is not None:
-            self.log_file.truncate(place.position)
+        if location is not None:
+            self.log_file.truncate(location.position)
         self.max_timestamp_ms, self.offset_of_max_timestamp = self.time_index.last_entry
         self._bytes_since_index_entry = self.size_bytes - self.offset_index.last_entry.position
         if not self.size_bytes:
@@ -370,11 +370,11 @@ class LogSegment:
     def _rescan_timestamps(self) -> None:
         """Scan the batches after the last time index entry."""
         position = self.offset_index.lookup(self.offset_of_max_timestamp).position
-        while (place := next_batch(self.log_file, position)) is not None:
-            if place.max_timestamp_ms > self.max_timestamp_ms:
-                self.max_timestamp_ms = place.max_timestamp_ms
-                self.offset_of_max_timestamp = place.last_offset
-            position = place.end_position
+        while (location := next_batch(self.log_file, position)) is not None:
+            if location.max_timestamp_ms > self.max_timestamp_ms:
+                self.max_timestamp_ms = location.max_timestamp_ms
+                self.offset_of_max_timestamp = location.last_offset
+            position = location.end_position
 
     def _time_waited_ms(self, max_timestamp_ms: int, now_ms: int) -> int:
         if self.first_timestamp_ms is not None and max_timestamp_ms >= 0:

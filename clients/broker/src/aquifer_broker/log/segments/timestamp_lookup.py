@@ -64,20 +64,20 @@ async def _in_thread(
 def _search(
     segment: LogSegment, position: int, start_offset: int, timestamp_ms: int
 ) -> tuple[int, int] | None:
-    place = find_batch(segment.log_file, position, start_offset)
-    while place is not None:
-        if place.max_timestamp_ms >= timestamp_ms:
-            found = in_batch(read_batch(segment.log_file, place), start_offset, timestamp_ms)
+    location = find_batch(segment.log_file, position, start_offset)
+    while location is not None:
+        if location.max_timestamp_ms >= timestamp_ms:
+            found = in_batch(read_batch(segment.log_file, location), start_offset, timestamp_ms)
             if found is not None:
                 return found
-        place = next_batch(segment.log_file, place.end_position)
+        location = next_batch(segment.log_file, location.end_position)
     return None
 
 
 def _search_batch(
     segment: LogSegment, position: int, last_offset: int, timestamp_ms: int
 ) -> tuple[int, int] | None:
-    place = find_batch(segment.log_file, position, last_offset)
-    if place is None:
+    location = find_batch(segment.log_file, position, last_offset)
+    if location is None:
         return None
-    return in_batch(read_batch(segment.log_file, place), place.base_offset, timestamp_ms)
+    return in_batch(read_batch(segment.log_file, location), location.base_offset, timestamp_ms)

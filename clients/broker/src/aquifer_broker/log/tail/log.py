@@ -23,7 +23,7 @@ from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import LogSegmentData
 
-from aquifer_broker.log.base import Log, always
+from aquifer_broker.log.base import Log, admit_always
 from aquifer_broker.log.base_state import BaseState
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.diskless.export import describe_from, materialised_data
@@ -259,7 +259,7 @@ class Tail(Log):
         log_start_offset: int,
         epochs: Iterable[LeaderEpochEntry],
         producer_snapshot: bytes | None,
-        admit: Callable[[], None] = always,
+        admit: Callable[[], None] = admit_always,
     ) -> None:
         admit()
         producers = ProducerState(offset)

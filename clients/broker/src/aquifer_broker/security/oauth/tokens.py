@@ -102,11 +102,12 @@ def _user(claims: Mapping[str, Any], claim: str) -> str:
 
 
 def _expiry_s(claims: Mapping[str, Any]) -> float:
-    times = [claims["exp"], claims["iat"], 0 if claims.get("nbf") is None else claims["nbf"]]
-    are_numbers = all(type(time) in (int, float) and 0 <= time < _MAX_TIME_S for time in times)
-    if not are_numbers or times[0] < max(times):
+    expires_s = claims["exp"]
+    times = [expires_s, claims["iat"], 0 if claims.get("nbf") is None else claims["nbf"]]
+    are_numbers = all(type(value) in (int, float) and 0 <= value < _MAX_TIME_S for value in times)
+    if not are_numbers or expires_s < max(times):
         raise TokenRefusedError("the token's claims exp, iat and nbf are not consistent times")
-    return float(times[0])
+    return float(expires_s)
 
 
 def _check_scopes(claims: Mapping[str, Any], claim: str) -> None:
