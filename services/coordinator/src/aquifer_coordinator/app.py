@@ -38,7 +38,7 @@ async def serve(settings: CoordinatorSettings) -> None:
 
 @asynccontextmanager
 async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcServer]:
-    """A coordinator that listens and claims shards. It is ready as a standby too."""
+    """Starts a coordinator that listens and claims shards, and yields its server. A standby reports itself ready too."""
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
         witness, identity = await enter(DatabaseWitness([])), ClusterIdentity()

@@ -36,7 +36,7 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         self, request: pb.CommitBatchesRequest, context: object
     ) -> pb.CommitBatchesResponse:
         commits = decode_commits(request.commits)
-        shard = await self._of(request.shard, commits)
+        shard = await self._shard_for(request.shard, commits)
         results = await shard.commit(commits, request.transactional_ids)
         _count(results)
         return pb.CommitBatchesResponse(results=encode_results(results))
@@ -47,7 +47,7 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         if request.producer_id < 0 or not 0 <= request.producer_epoch <= _MAX_PRODUCER_EPOCH:
             raise InvalidRequestError("a marker needs a valid producer id and epoch")
         end = EndRequest(*(getattr(request, name) for name in EndRequest._fields))
-        shard = await self._of(request.shard, request.keys)
+        shard = await self._shard_for(request.shard, request.keys)
         results = await shard.end_transaction(keys_from_pb(request.keys), end)
         return pb.WriteMarkersResponse(results=encode_results(results))
 
@@ -55,7 +55,7 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         self, request: pb.FollowLogsRequest, context: object
     ) -> pb.FollowLogsResponse:
         positions = decode_positions(request.positions)
-        shard = await self._of(request.shard, positions)
+        shard = await self._shard_for(request.shard, positions)
         updates = await shard.follow(
             request.session,
             positions,
@@ -66,11 +66,11 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         return pb.FollowLogsResponse(updates=encode_updates(updates))
 
     async def SyncLogs(self, request: pb.SyncLogsRequest, context: object) -> pb.SyncLogsResponse:
-        shard = await self._of(request.shard, request.keys)
+        shard = await self._shard_for(request.shard, request.keys)
         ends = await shard.sync(keys_from_pb(request.keys), mirrored=request.mirrored)
         return pb.SyncLogsResponse(end_offsets=ends)
 
-    async def _of(self, number: int, items: Sized) -> Shard:
+    async def _shard_for(self, number: int, items: Sized) -> Shard:
         COORDINATOR_REQUEST.check(len(items))
         return await self._shard(number)
 

@@ -20,15 +20,15 @@ class CoordinatorSettings(ServiceSettings):
     """Settings of the coordinator service."""
 
     metadata: Dependency
-    """The metadata service, which keeps the journal."""
+    """The metadata service, which stores the journal."""
     storage: Dependency
-    """The storage service, which keeps the journal's mirror."""
+    """The storage service, which mirrors the journal to the bucket."""
     advertised: str | None = None
-    """host:port at which brokers reach this process; unset: the address it listens on."""
+    """The host:port at which brokers reach this process. Defaults to its listen address."""
     producer_id_expiration_ms: PositiveInt = 86_400_000
-    """Time after which an inactive producer is forgotten; the brokers' `producer.id.expiration.ms` for coordinated topics."""
+    """Replaces the brokers' `producer.id.expiration.ms` for coordinated topics."""
     await_mirror: bool = False
-    """Acknowledge a batch only once its offset is in the bucket too, so that no rebuild can change it. Adds one PUT of latency."""
+    """Acknowledges a batch only once its offset is in the bucket, so that no rebuild can change it. Adds one PUT of latency."""
 
     @field_validator("advertised")
     @classmethod

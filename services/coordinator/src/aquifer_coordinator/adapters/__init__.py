@@ -1,1 +1,1 @@
-"""What connects shards to the process."""
+"""Runs shards in a process: leases, background loops, probes and metrics."""

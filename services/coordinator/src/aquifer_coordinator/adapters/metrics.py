@@ -12,7 +12,7 @@ _METER: Final = metrics.get_meter("aquifer_coordinator")
 
 
 class Gauges:
-    """They are set from the event loop, because the exporter's thread must not read its state."""
+    """The coordinator's gauges. The event loop sets them, because the exporter's thread must not read the shards' state."""
 
     def __init__(self, ownership: Ownership, meter: metrics.Meter = _METER) -> None:
         self._ownership = ownership
@@ -34,7 +34,6 @@ class Gauges:
         yield semconv.COORDINATOR_BACKLOG, sum(shard.journal.unsaved_bytes for shard in served), {}
         age_s = max((shard.journal.unmirrored_s for shard in served), default=0)
         yield semconv.COORDINATOR_MIRROR_AGE, age_s, {}
-        results = [shard.sequencer.results for shard in served] + [
-            tail.results for tail in followed
-        ]
-        yield semconv.COORDINATOR_RESULTS, sum(cache.size_bytes for cache in results), {}
+        results_bytes = sum(shard.sequencer.results.size_bytes for shard in served)
+        results_bytes += sum(tail.results.size_bytes for tail in followed)
+        yield semconv.COORDINATOR_RESULTS, results_bytes, {}

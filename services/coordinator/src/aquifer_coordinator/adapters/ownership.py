@@ -17,13 +17,13 @@ from aquifer_coordinator.domain.tail import JournalTail
 _CLAIM_S: Final = 1.0
 _CHECKPOINT_S: Final = 30.0
 _TAKEOVER_WAIT_S: Final = 2.0
-# Coordinators that all fail do not pass the lease around faster than this.
-_STAND_BACK_S: Final = 30.0
+# After a failure, a coordinator leaves the lease to others for this long, so that failing ones do not trade it quickly.
+_FAILURE_BACKOFF_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
 
 
 class Ownership:
-    """An async context manager. A process without a shard is a standby."""
+    """Holds this process's shard leases, and is a standby for the other shards. An async context manager."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Ownership:
 
     @property
     def followed(self) -> Collection[JournalTail]:
-        """The journals for which it is a standby."""
+        """The journals that this process follows as a standby."""
         return [tail for _, tail in self._followed.values()]
 
     async def hand_over(self) -> None:
@@ -84,7 +84,10 @@ class Ownership:
             await self._terms.popitem()[1].hand_over()
 
     async def probe(self) -> None:
-        """Raises unless the metadata service responds. It may refuse its database, which needs a running cluster to be rebuilt."""
+        """Raises unless the metadata service responds.
+
+        An outdated database counts as a response, because its rebuild needs a running cluster.
+        """
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             return
         try:
@@ -94,11 +97,11 @@ class Ownership:
                 raise
 
     async def shard(self, number: int) -> Shard:
-        """A shard that this process serves. Waits briefly if it is just taking over.
+        """Returns a shard that this process serves, waiting briefly for a takeover in progress.
 
         Raises:
-            NotLeaderError: It does not own the shard.
-            UnavailableError: It does, but cannot serve it.
+            NotLeaderError: This process does not own the shard.
+            UnavailableError: This process owns the shard, but cannot serve it.
         """
         term = self._terms.get(number)
         if not (self._is_leaving or (term and term.settled.is_set())):
@@ -118,7 +121,7 @@ class Ownership:
 
     async def _await_takeover(self, number: int) -> None:
         if number not in self._terms:
-            # A broker may know first of a new shard, or that its owner has left it to this process.
+            # A broker may learn before this process that a shard is new, or was handed over to it.
             self._claims.wake()
             await self._next_claim.wait()
         if (term := self._terms.get(number)) is not None:
@@ -136,7 +139,7 @@ class Ownership:
             finished.set()
 
     async def _renew(self) -> None:
-        await self._give_up_ended()
+        await self._release_ended_terms()
         written = {number: term.written_sequence for number, term in self._terms.items()}
         problem = max((term.problem for term in self._terms.values()), default="")
         asked_s = self._now_s()
@@ -167,10 +170,10 @@ class Ownership:
                 self._followed[info.shard] = info, tail
 
     def _impediment(self) -> str:
-        """Why another coordinator should have the leases; usually empty."""
+        """Returns why this process should leave the leases to another coordinator; usually empty."""
         if self._terms:
             failure = max(term.failure for term in self._terms.values())
-            self._last_failure = failure, self._now_s() + _STAND_BACK_S
+            self._last_failure = failure, self._now_s() + _FAILURE_BACKOFF_S
         failure, until_s = self._last_failure
         return self._storage_problem() or (failure if self._now_s() < until_s else "")
 
@@ -186,8 +189,8 @@ class Ownership:
         )
         await term.start()
 
-    async def _give_up_ended(self) -> None:
-        """A term is never continued with other memory, so it stays here until its lease has ended."""
+    async def _release_ended_terms(self) -> None:
+        """Releases the leases of ended terms. A term is kept until then, so that it is never resumed with fresh state."""
         for number, term in tuple(self._terms.items()):
             if term.is_over:
                 await self._store.require_round(number, term.written_sequence)

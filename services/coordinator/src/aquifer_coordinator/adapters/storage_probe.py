@@ -15,7 +15,7 @@ _INTERVAL_S: Final = 2.0
 
 
 class StorageProbe:
-    """`loop`, entered by the owner, keeps `problem` current. It causes no request to the bucket."""
+    """Keeps `problem` current while the caller runs `loop`. The checks cause no request to the bucket."""
 
     def __init__(self, storage: Channel) -> None:
         self.problem = ""
@@ -27,7 +27,7 @@ class StorageProbe:
             with untraced():
                 cause = await self._cause()
         except AquiferError as error:
-            # A storage service of an earlier release does not let a coordinator ask.
+            # A storage service of release 0.3.0 or earlier denies this call to a coordinator.
             cause = "" if error.reason is ErrorReason.PERMISSION_DENIED else error.message
         self.problem = cause and f"it cannot use the storage service: {cause}"
 
@@ -39,5 +39,5 @@ class StorageProbe:
         if state.status != state.SERVING:
             return "it is not serving"
         method = RemoteStorageServiceStub(self._storage).GetCapabilities
-        found = await call_unary(method, GetCapabilitiesRequest(), deadline_s=_INTERVAL_S)
-        return "it is read-only" if found.read_only else found.store_mismatch
+        capabilities = await call_unary(method, GetCapabilitiesRequest(), deadline_s=_INTERVAL_S)
+        return "it is read-only" if capabilities.read_only else capabilities.store_mismatch

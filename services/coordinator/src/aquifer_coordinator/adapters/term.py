@@ -1,4 +1,4 @@
-"""Runs the loops of one term of a shard."""
+"""Runs the background loops of a shard for one term, the time during which this process holds its lease."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -23,7 +23,7 @@ _MIRROR_S: Final = 1.0
 _IDLE_S: Final = 10.0
 _WRITE_RETRY_S: Final = 0.5
 _RETRY_S: Final = 2.0
-_LEAVE_STEP_S: Final = 2.0
+_HANDOVER_STEP_S: Final = 2.0
 
 
 class Term:
@@ -81,7 +81,7 @@ class Term:
             await self._running.enter_async_context(loop)
 
     def end(self) -> None:
-        """Fails all requests. The mirror goes on, because a database that went back may lack what was written (J4)."""
+        """Ends the term and fails all requests. Mirroring continues, because a database that went back may lack the last rounds."""
         if not self.is_over:
             self.is_over = True
             self.settled.set()
@@ -90,7 +90,7 @@ class Term:
             self._mirror.wake()
 
     def lose(self, reason: str) -> None:
-        """Ends a term against the process's will."""
+        """Ends the term because the lease or the journal was lost."""
         if not self.is_over:
             logger.warning("shard_lost", **self.lease._asdict(), error=reason)
             self.end()
@@ -99,20 +99,20 @@ class Term:
     async def prepare_handover(self) -> None:
         """Takes a checkpoint while still serving, so that the next owner has little to replay."""
         if not self.is_over:
-            await _briefly("checkpoint", self._checkpoint)
+            await _handover_step("checkpoint", self._checkpoint)
 
     async def hand_over(self) -> None:
-        """Answers the requests that are ordered, ends the lease and stops."""
+        """Answers the requests that are already ordered, releases the lease and stops."""
         if self.shard is not None and not self.is_over:
-            await _briefly("flush", self.shard.journal.flush)
+            await _handover_step("flush", self.shard.journal.flush)
         self.end()
-        await _briefly("release", lambda: self._ports.store.release(self.lease))
+        await _handover_step("release", lambda: self._ports.store.release(self.lease))
         await self.stop()
 
     async def stop(self) -> None:
         """Stops the loops, after a last attempt to mirror."""
         self.end()
-        await _briefly("mirror", self._write_mirror)
+        await _handover_step("mirror", self._write_mirror)
         await self._running.aclose()
 
     async def _take_over(self) -> None:
@@ -176,11 +176,11 @@ class Term:
         )
 
 
-async def _briefly(step: str, work: Callable[[], Awaitable[None]]) -> None:
-    """The next owner does whatever fails here."""
+async def _handover_step(step: str, work: Callable[[], Awaitable[None]]) -> None:
+    """Runs one step of a handover with a timeout, and only logs a failure: the next owner repeats the work."""
     try:
         with suppress(NotLeaderError):
-            async with asyncio.timeout(_LEAVE_STEP_S):
+            async with asyncio.timeout(_HANDOVER_STEP_S):
                 await work()
     except (AquiferError, TimeoutError) as error:
         logger.warning("handover_step_failed", step=step, error=str(error) or "timed out")

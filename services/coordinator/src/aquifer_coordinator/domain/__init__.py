@@ -1,1 +1,1 @@
-"""Sequencing, and the life of a shard."""
+"""Assigns offsets to batches, and writes and replays the journal. docs/internals/coordinator.md has the rules J1 to J7."""

@@ -1,4 +1,4 @@
-"""Hands published entries to the brokers that keep copies. They pull, so a slow one costs no memory."""
+"""Serves journal entries to the brokers that follow coordinated logs. Brokers pull them, so a slow one costs no memory."""
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -31,15 +31,17 @@ _PAUSE_S: Final = 2.0
 
 @dataclass(slots=True, eq=False)
 class _Session:
+    """The logs that one broker follows, and the offset that it has reached in each."""
+
     used_s: float
     offsets: dict[LogKey, int] = field(default_factory=dict)
-    # Least recently served first.
+    # The logs that have unsent updates, least recently served first.
     behind: dict[LogKey, None] = field(default_factory=dict)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class Feed:
-    """A session moves only by the positions that its broker reports, so a lost response loses nothing.
+    """Tracks one session per following broker. A session advances only when its broker reports positions, so a lost response loses nothing.
 
     Attributes:
         incomplete: Followed logs that lack entries in the database.
@@ -62,23 +64,27 @@ class Feed:
         """Whether a session needs the log in memory."""
         return key in self._followers
 
-    def move(
-        self, number: int, positions: Iterable[Position], forgotten: Iterable[LogKey], opens: bool
+    def update_session(
+        self,
+        session_id: int,
+        positions: Iterable[Position],
+        forgotten: Iterable[LogKey],
+        opens: bool,
     ) -> None:
-        """Changes a session, and ends the wait of its previous request. Unknown logs are left out.
+        """Records a session's positions, and ends the wait of its previous request. Unknown logs are ignored.
 
         Raises:
             ConcurrentUpdateError: The session is unknown.
             UnavailableError: There are too many sessions.
         """
-        if opens and number not in self._sessions:
+        if opens and session_id not in self._sessions:
             if len(self._sessions) >= COORDINATOR_SESSIONS.most:
                 raise UnavailableError(
                     COORDINATOR_SESSIONS.refusal(len(self._sessions) + 1).message,
                     retry_after_ms=1_000,
                 )
-            self._sessions[number] = _Session(0)
-        session = self._session(number)
+            self._sessions[session_id] = _Session(0)
+        session = self._session(session_id)
         session.used_s = self._clock.monotonic_s()
         session.changed.set()
         self._forget(session, forgotten)
@@ -93,9 +99,9 @@ class Feed:
             if version != log.published.version:
                 behind[key] = None
 
-    async def updates(self, number: int, max_wait_s: float) -> list[Update]:
-        """What a session's copies lack; nothing after `max_wait_s`."""
-        session = self._session(number)
+    async def updates(self, session_id: int, max_wait_s: float) -> list[Update]:
+        """Returns the updates that a session lacks, waiting up to `max_wait_s` for one."""
+        session = self._session(session_id)
         session.changed.clear()
         if (updates := await self._collect(session)) or max_wait_s <= 0:
             return updates
@@ -104,19 +110,19 @@ class Feed:
                 await session.changed.wait()
         return await self._collect(session)
 
-    def published(self, logs: Collection[CoordinatedLog]) -> None:
-        """Wakes the sessions that follow logs."""
+    def on_published(self, logs: Collection[CoordinatedLog]) -> None:
+        """Wakes the sessions that follow any of these logs."""
         for log in logs:
             for session in self._followers.get(log.key, ()):
                 session.behind[log.key] = None
                 session.changed.set()
 
     def end_sessions(self, idle_s: float = _SESSION_S) -> None:
-        """Ends the sessions that were not used for a time."""
+        """Ends the sessions that have been idle for `idle_s`."""
         now_s = self._clock.monotonic_s()
-        for number, session in tuple(self._sessions.items()):
+        for session_id, session in tuple(self._sessions.items()):
             if session.used_s <= now_s - idle_s:
-                del self._sessions[number]
+                del self._sessions[session_id]
                 self._forget(session, tuple(session.offsets))
                 session.changed.set()
         self.incomplete = set(filter(self.is_followed, self.incomplete))
@@ -126,7 +132,7 @@ class Feed:
 
     async def _collect(self, session: _Session) -> list[Update]:
         updates = []
-        old: dict[CoordinatedLog, int] = {}
+        in_chunks: dict[CoordinatedLog, int] = {}
         room, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
         for key in session.behind:
             log, offset = self._logs[key], session.offsets[key]
@@ -135,33 +141,36 @@ class Feed:
             elif offset < log.published.bounds.released_offset:
                 entries, reached = b"", -1
             else:
-                if len(old) < _LOGS_PER_READ and self._paused_until_s.get(key, now_s) <= now_s:
-                    old[log] = offset
+                if (
+                    len(in_chunks) < _LOGS_PER_READ
+                    and self._paused_until_s.get(key, now_s) <= now_s
+                ):
+                    in_chunks[log] = offset
                 continue
             updates.append(_update(log, entries, reached))
             if (room := room - _UPDATE_BYTES - len(entries)) <= 0:
                 break
-        if old:
+        if in_chunks:
             try:
-                updates += await self._from_chunks(old)
+                updates += await self._from_chunks(in_chunks)
             except AquiferError as error:
-                logger.warning("chunks_not_read", logs=len(old), error=error.message)
-                self._pause(log.key for log in old)
+                logger.warning("chunks_not_read", logs=len(in_chunks), error=error.message)
+                self._pause(log.key for log in in_chunks)
         return updates
 
     async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[Update]:
         chunks = await self._store.chunks({log.key: offset for log, offset in offsets.items()})
-        found = {key: list(group) for key, group in groupby(chunks, lambda chunk: chunk.key)}
+        by_log = {key: list(group) for key, group in groupby(chunks, lambda chunk: chunk.key)}
         updates, lacking = [], []
         for log, offset in offsets.items():
-            entries, reached = _entries_from(found.get(log.key, ()), offset)
+            entries, reached = _entries_from(by_log.get(log.key, ()), offset)
             if entries:
                 self.incomplete.discard(log.key)
             if entries or offset < log.published.bounds.released_offset:
                 updates.append(_update(log, entries, reached if entries else -1))
             else:
                 lacking.append(log.key)
-            # The read stopped at its size limit, or the other logs will be the first of the next one.
+            # The read may have stopped at its size limit. The remaining logs come first in the next read.
             if chunks and log.key == chunks[-1].key:
                 break
         if lacking:
@@ -175,8 +184,8 @@ class Feed:
     def _pause(self, keys: Iterable[LogKey]) -> None:
         self._paused_until_s |= dict.fromkeys(keys, self._clock.monotonic_s() + _PAUSE_S)
 
-    def _session(self, number: int) -> _Session:
-        if (session := self._sessions.get(number)) is None:
+    def _session(self, session_id: int) -> _Session:
+        if (session := self._sessions.get(session_id)) is None:
             raise ConcurrentUpdateError("the session is unknown; open one with all positions")
         return session
 
@@ -190,7 +199,7 @@ class Feed:
 
 
 def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
-    """Entries from the one that holds an offset up to the first missing chunk, and the offset after them."""
+    """Returns the entries from the one that holds `offset` up to the first missing chunk, and the offset after them."""
     parts = []
     for chunk in chunks:
         if chunk.start_offset > offset:
@@ -200,7 +209,7 @@ def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
             if chunk.start_offset == offset
             else b"".join(_skip_to(chunk.entries, offset))
         )
-        # A rebuild has left a gap here. A copy ignores entries that begin beyond its end.
+        # A rebuild has left a gap here. Pad it, because a broker ignores entries that begin beyond its log end.
         if entries and (first := batch_of(next(split_entries(entries)))).base_offset > offset:
             parts.append(Marker.padding(offset, first.partition_leader_epoch).encode())
         parts.append(entries)

@@ -15,18 +15,22 @@ from aquifer_coordinator.domain.sequencer import ClosedRound, Sequencer
 
 # A round and one more request fit a gRPC message, as does a mirror object.
 _ROUND_BYTES: Final = 1 << 20
-_OBJECT_BYTES: Final = 3 << 20
+_MIRROR_OBJECT_BYTES: Final = 3 << 20
 
 
 @dataclass(slots=True)
-class _Write:
+class _RoundWrite:
+    """A pending write of one round to the database, which every request in that round awaits."""
+
     closed: ClosedRound | None = None
     done: asyncio.Event = field(default_factory=asyncio.Event)
     is_written: bool = False
 
 
 class ShardJournal:
-    """`write`, `mirror` and `checkpoint` are each repeated by a supervised loop, and continue where they failed.
+    """Makes the sequencer's decisions durable.
+
+    Supervised loops repeat `write`, `mirror` and `checkpoint`, which each resume where they failed.
 
     Attributes:
         unsaved_bytes: Size of the closed rounds that no checkpoint covers.
@@ -55,7 +59,7 @@ class ShardJournal:
         self._mirror = mirror
         self._on_work = on_work
         self._on_published = on_published
-        self._writes: deque[_Write] = deque()
+        self._writes: deque[_RoundWrite] = deque()
         self._now_s = asyncio.get_running_loop().time
         self._unmirrored: deque[tuple[Round, float]] = deque()
         self._mirroring = asyncio.Lock()
@@ -78,16 +82,16 @@ class ShardJournal:
         return self._now_s() - self._unmirrored[0][1] if self._unmirrored else 0.0
 
     def inherit(self, written: Round) -> None:
-        """Takes an earlier owner's round that no checkpoint covers, and so perhaps no mirror."""
+        """Adopts an earlier owner's round that no checkpoint covers, and that the mirror may therefore lack."""
         self._unmirrored.append((written, self._now_s()))
         self.unsaved_bytes += len(written.data)
 
     def flush_soon(self) -> None:
-        """Has the open round written."""
+        """Schedules a write of the open round, without waiting for it."""
         self._next_write()
 
     async def flush(self) -> None:
-        """Returns once every decision so far is durable, and the database has confirmed the lease since the call (J1, J3).
+        """Returns once every decision so far is durable, and the database has confirmed the lease since the call.
 
         Raises:
             NotLeaderError: The shard was given up; the outcome is unknown.
@@ -100,7 +104,7 @@ class ShardJournal:
         raise NotLeaderError(f"this coordinator no longer owns shard {self._lease.shard}")
 
     def close(self) -> None:
-        """Fails all who wait."""
+        """Makes every current and future `flush` raise `NotLeaderError`."""
         self.is_closed = True
         for write in self._writes:
             write.done.set()
@@ -133,12 +137,12 @@ class ShardJournal:
             while self._unmirrored and self._unmirrored[0][0].head.sequence <= wanted:
                 rounds = self._next_object()
                 name = MirrorObject(rounds[0].wal_epoch, *self._lease, rounds[-1].head.sequence)
-                await self._mirror.put(name, b"".join(mirrored.data for mirrored in rounds))
+                await self._mirror.put(name, b"".join(written.data for written in rounds))
                 for _ in rounds:
                     self._unmirrored.popleft()
 
     async def checkpoint(self) -> None:
-        """Stores what has changed. It is mirrored first, because the checkpoint's floor allows deletions (J6)."""
+        """Stores the changed logs. Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be deleted."""
         async with self._checkpointing:
             if self._checkpoint is None:
                 if not self.has_changes:
@@ -154,16 +158,16 @@ class ShardJournal:
             self.unsaved_bytes -= size_bytes
             self._sequencer.checkpoint_stored()
 
-    def _next_write(self) -> _Write:
+    def _next_write(self) -> _RoundWrite:
         if not self._writes or self._writes[-1].closed is not None:
-            self._writes.append(_Write())
+            self._writes.append(_RoundWrite())
             self._on_work()
         write = self._writes[-1]
         if self._sequencer.open_bytes > _ROUND_BYTES:
             self._close(write)
         return write
 
-    def _close(self, write: _Write) -> ClosedRound:
+    def _close(self, write: _RoundWrite) -> ClosedRound:
         if write.closed is None:
             self.unsaved_bytes += self._sequencer.open_bytes
             write.closed = self._sequencer.close_round()
@@ -174,7 +178,9 @@ class ShardJournal:
         size_bytes = 0
         for pending, _ in self._unmirrored:
             size_bytes += len(pending.data)
-            if rounds and (size_bytes > _OBJECT_BYTES or pending.wal_epoch != rounds[0].wal_epoch):
+            if rounds and (
+                size_bytes > _MIRROR_OBJECT_BYTES or pending.wal_epoch != rounds[0].wal_epoch
+            ):
                 break
             rounds.append(pending)
         return rounds

@@ -1,4 +1,4 @@
-"""Decides on batches, markers and bounds, without I/O. Every decision is an entry of the open round."""
+"""Orders batches, markers and changes of log bounds, without I/O. Every decision becomes an entry of the journal's open round."""
 
 import itertools
 import secrets
@@ -24,38 +24,39 @@ from aquifer_core.producers.gaps import UnknownProducers, has_sequence_gap
 from aquifer_core.producers.values import AppendOrigin
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
-from aquifer_coordinator.domain.log import CoordinatedLog, Published
-from aquifer_coordinator.domain.results import Remembered, RememberedResults, wal_epoch_of
+from aquifer_coordinator.domain.log import CoordinatedLog, PublishedState
+from aquifer_coordinator.domain.results import RememberedResult, RememberedResults, wal_epoch_of
 
 _BATCH: Final = bytes((Kind.BATCH,))
-# Each floor costs a round, a mirror object, a checkpoint and a manager's listings. In an idle shard it frees only uncommitted files.
+# An idle shard raises its floor only this often. Each rise costs a round, a mirror object, a checkpoint and a manager's
+# listings, and without commits it frees only uncommitted files.
 _IDLE_FLOOR_MS: Final = 180_000
 _NONE: Final = int(Code.NONE)
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
 _UNREADABLE: Final = Result(Code.NOT_ENOUGH_REPLICAS)
-# An earlier attempt may have succeeded.
+# A timeout tells the producer that an earlier attempt may have succeeded.
 _WRONG_EPOCH: Final = Result(Code.REQUEST_TIMED_OUT)
 
-Verdict = Callable[[LogKey, RecordBatch], int]
-"""Whether a batch may begin a transaction in a log: NONE, EARLY or an error code."""
+TransactionCheck = Callable[[LogKey, RecordBatch], int]
+"""Checks whether a batch may begin a transaction in a log, and returns NONE, EARLY or an error code."""
 
 
 class ClosedRound(NamedTuple):
-    """A round to write, and what to publish afterwards. `round` is None if nothing was decided."""
+    """A round that is ready to write, and the log states to publish afterwards. `round` is None if nothing was decided."""
 
     previous: Head
     round: Round | None
-    published: Sequence[tuple[CoordinatedLog, Published]]
+    published: Sequence[tuple[CoordinatedLog, PublishedState]]
 
 
 class Sequencer:
-    """The state of a shard. It is ahead of the journal, and must be discarded if a round cannot be written.
+    """Assigns offsets in the logs of one shard. It is ahead of the journal, and must be discarded if a round cannot be written.
 
     Attributes:
-        logs: Those that are loaded. The others are unknown.
+        logs: The loaded logs. Requests for any other get UNKNOWN_TOPIC_OR_PARTITION.
         head: The last closed round.
-        wal_epoch: The cluster's. No file is of a later one.
+        wal_epoch: The cluster's current WAL epoch. Files of a later one are refused.
         open_bytes: Size of the open round.
     """
 
@@ -77,7 +78,7 @@ class Sequencer:
         self._term = term
         self._clock = clock
         self._producer_expiration_ms = producer_expiration_ms
-        # A broker may still hold a version that another owner gave.
+        # Versions start at random, because a broker may still hold one from another owner.
         self._versions = itertools.count(secrets.randbits(62))
         self._unknown = UnknownProducers()
         self._body: list[bytes] = []
@@ -103,16 +104,17 @@ class Sequencer:
         self,
         commits: Iterable[Commit],
         batches: Iterable[RecordBatch],
-        verdict: Verdict,
+        verify: TransactionCheck,
         unreadable: Container[LogKey] = (),
     ) -> list[Result]:
-        """Decides on commits in order. `batches` are their placeholders, from `parse_placeholder`. An `unreadable` log takes none."""
+        """Appends or refuses each commit, in order, and returns the results.
+
+        `batches` are the commits' parsed placeholders. Commits to an `unreadable` log get NOT_ENOUGH_REPLICAS.
+        """
         now_ms = self._clock.now_ms()
         self._busy_epoch = self.wal_epoch
         results = [
-            _UNREADABLE
-            if commit.key in unreadable
-            else self._commit(commit, batch, verdict, now_ms)
+            _UNREADABLE if commit.key in unreadable else self._commit(commit, batch, verify, now_ms)
             for commit, batch in zip(commits, batches, strict=True)
         ]
         self.results.forget_indexes()
@@ -148,11 +150,11 @@ class Sequencer:
         except ProducerError as error:
             return Result(error.kafka_error_code)
         log.append(marker.encode(), batch, marker.timestamp_ms, self.wal_epoch)
-        self._record(log, marker.encode())
+        self._add_log_entry(log, marker.encode())
         return Result(Code.NONE, marker.offset)
 
     def raise_bounds(self, key: LogKey, proposed: Bounds) -> None:
-        """Takes a home's bounds as far as they are higher, unless a later home has spoken."""
+        """Raises a log's bounds to those that a broker proposes. Ignores a stale leader epoch, and offsets past the published end."""
         if (log := self.logs.get(key)) is None or proposed == (before := log.bounds):
             return
         highest = max(proposed.log_start_offset, proposed.released_offset)
@@ -165,15 +167,15 @@ class Sequencer:
         )
         if bounds != before:
             log.bounds = bounds
-            self._record(log, bounds.encode())
+            self._add_log_entry(log, bounds.encode())
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Follows the cluster's WAL epoch and floor. Both are times in milliseconds."""
+        """Adopts the cluster's WAL epoch, and its floor: the newest epoch that takes no commits. Both are times in milliseconds."""
         self.wal_epoch = max(self.wal_epoch, wal_epoch, floor + 1)
         lag_ms, is_idle = floor - self.results.floor, self._busy_epoch <= self.results.floor
         if lag_ms >= (min(_IDLE_FLOOR_MS, 2 * (self.wal_epoch - floor)) if is_idle else 1):
             self.results.raise_floor(floor)
-            self._write(NO_LOG, encode_floor(floor))
+            self._add_entry(NO_LOG, encode_floor(floor))
 
     def close_round(self) -> ClosedRound:
         """Ends the open round."""
@@ -182,7 +184,7 @@ class Sequencer:
             return ClosedRound(previous, None, ())
         closed = Round.after(previous, self._term, self.wal_epoch, b"".join(self._body))
         self.head, self._body, self.open_bytes = closed.head, [], 0
-        return ClosedRound(previous, closed, self._closed(closed.wal_epoch))
+        return ClosedRound(previous, closed, self._states_to_publish(closed.wal_epoch))
 
     def replay(self, wal_epoch: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
         """Applies a round of an earlier owner to the logs. Load them first.
@@ -199,11 +201,11 @@ class Sequencer:
             else:
                 _replay_append(log, entry, wal_epoch, now_ms)
             self._touched[log] = None
-        for log, published in self._closed(wal_epoch):
+        for log, published in self._states_to_publish(wal_epoch):
             log.published = published
 
     def checkpoint(self) -> Checkpoint:
-        """The changes since the last checkpoint, which must be stored. The open round must be empty."""
+        """Returns the changes since the last checkpoint. The open round must be empty, and `checkpoint_stored` must follow."""
         assert not self._body
         assert not self._saving
         self._saving, self._unsaved = self._unsaved, {}
@@ -224,29 +226,31 @@ class Sequencer:
             log.drop_saved()
         self._saving = ()
 
-    def _commit(self, commit: Commit, batch: RecordBatch, verdict: Verdict, now_ms: int) -> Result:
+    def _commit(
+        self, commit: Commit, batch: RecordBatch, verify: TransactionCheck, now_ms: int
+    ) -> Result:
         if (log := self.logs.get(commit.key)) is None:
             return _UNKNOWN
-        stored, results = encoded_coordinates(commit.placeholder), self.results
-        if not results.floor < (wal_epoch := wal_epoch_of(stored)) <= self.wal_epoch:
+        coordinates, results = encoded_coordinates(commit.placeholder), self.results
+        if not results.floor < (wal_epoch := wal_epoch_of(coordinates)) <= self.wal_epoch:
             return _WRONG_EPOCH
-        if (result := results.find(stored)) is None:
-            entry = log.producers.get(batch.producer_id)
-            if entry is None or not entry.is_continued_by(batch):
-                result = self._refusal(log, commit, batch, verdict)
+        if (result := results.find(coordinates)) is None:
+            producer = log.producers.get(batch.producer_id)
+            if producer is None or not producer.is_continued_by(batch):
+                result = self._result_without_append(log, commit, batch, verify)
             if result is None:
                 result = self._append(log, commit, batch, wal_epoch, now_ms)
             elif result[0] == Code.EARLY:
                 return _EARLY
             else:
-                self._write(log.key, Outcome(stored, *result).encode())
-            results.add(stored, result)
+                self._add_entry(log.key, Outcome(coordinates, *result).encode())
+            results.add(coordinates, result)
         return Result(*result, log.bounds.log_start_offset)
 
-    def _refusal(
-        self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, verdict: Verdict
-    ) -> Remembered | None:
-        """The result of a batch that is not appended now."""
+    def _result_without_append(
+        self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, verify: TransactionCheck
+    ) -> RememberedResult | None:
+        """Returns the result of a batch that is a duplicate, early or refused; None if the batch is to be appended."""
         if self._is_early(log, commit, batch):
             return Code.KAFKA_STORAGE_ERROR if commit.is_last_try else Code.EARLY, -1, -1
         try:
@@ -257,7 +261,7 @@ class Sequencer:
             time_ms = original.timestamp_ms if commit.log_append_time else -1
             return Code.NONE, original.first_offset, time_ms
         if batch.is_transactional and not self.is_open(log.key, batch):
-            code = verdict(log.key, batch)
+            code = verify(log.key, batch)
             return (code, -1, -1) if code else None
         return None
 
@@ -271,36 +275,36 @@ class Sequencer:
             return False
         if commit.has_predecessor or not commit.is_last_try:
             return True
-        # Producer state refuses a known producer's gap.
-        stored = encoded_coordinates(commit.placeholder)
-        return entry is None and not self._unknown.is_oldest(log.key, batch, stored)
+        # If the producer is known, the check of its state refuses the gap.
+        coordinates = encoded_coordinates(commit.placeholder)
+        return entry is None and not self._unknown.is_oldest(log.key, batch, coordinates)
 
     def _append(
         self, log: CoordinatedLog, commit: Commit, batch: RecordBatch, wal_epoch: int, now_ms: int
-    ) -> Remembered:
+    ) -> RememberedResult:
         offset, entry = log.end_offset, bytearray(_BATCH + commit.placeholder)
         patch_header(entry, 1, offset, log.bounds.leader_epoch)
         if commit.log_append_time:
             patch_max_timestamp_and_type(entry, 1, now_ms)
         log.append(frozen := bytes(entry), batch, now_ms, wal_epoch)
-        self._record(log, frozen)
+        self._add_log_entry(log, frozen)
         return _NONE, offset, now_ms if commit.log_append_time else -1
 
-    def _record(self, log: CoordinatedLog, entry: bytes) -> None:
+    def _add_log_entry(self, log: CoordinatedLog, entry: bytes) -> None:
         self._touched[log] = None
-        self._write(log.key, entry)
+        self._add_entry(log.key, entry)
 
-    def _write(self, key: LogKey, entry: bytes) -> None:
+    def _add_entry(self, key: LogKey, entry: bytes) -> None:
         self._body += (key, entry)
         self.open_bytes += len(key) + len(entry)
 
-    def _closed(self, wal_epoch: int) -> list[tuple[CoordinatedLog, Published]]:
+    def _states_to_publish(self, wal_epoch: int) -> list[tuple[CoordinatedLog, PublishedState]]:
         touched, self._touched = self._touched, {}
         self._unsaved |= touched
         for log in touched:
             log.last_wal_epoch = wal_epoch
         version = next(self._versions)
-        return [(log, Published(version, log.bounds, log.end_offset)) for log in touched]
+        return [(log, PublishedState(version, log.bounds, log.end_offset)) for log in touched]
 
 
 def _replay_append(log: CoordinatedLog, entry: bytes, wal_epoch: int, now_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""A shard while this process owns it."""
+"""Serves the requests of a shard while this process owns it."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -35,7 +35,7 @@ _REQUEST_WEIGHT: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardPorts:
-    """What a shard needs of the world."""
+    """The external services that a shard uses."""
 
     store: JournalStore
     mirror: JournalMirror
@@ -45,14 +45,17 @@ class ShardPorts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardOptions:
-    """The settings of the same names."""
+    """The `CoordinatorSettings` that a shard uses."""
 
     producer_id_expiration_ms: int = 86_400_000
     await_mirror: bool = False
 
 
 class Shard:
-    """Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while the database is unavailable."""
+    """Orders batches and markers in the sequencer, and responds once the journal has them.
+
+    Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while the database is unavailable.
+    """
 
     def __init__(
         self,
@@ -83,7 +86,7 @@ class Shard:
             ports.mirror,
             awaits_mirror=options.await_mirror,
             on_work=write_soon,
-            on_published=self.feed.published,
+            on_published=self.feed.on_published,
         )
         self._ports = ports
         self._checkpoint_soon = checkpoint_soon
@@ -97,21 +100,21 @@ class Shard:
         """Replays the rounds since the checkpoint.
 
         Raises:
-            CorruptDataError: They do not continue it.
+            CorruptDataError: The rounds do not continue the checkpoint.
         """
         for written in tail.rounds:
             entries = list(written.entries())
             await self._load({key for key, _ in entries})
             self.sequencer.replay(written.wal_epoch, entries)
             self.journal.inherit(written)
-            # The lease must be renewed meanwhile.
+            # Let the lease be renewed during a long replay.
             await asyncio.sleep(0)
         if self.journal.awaits_mirror:
             await self.journal.mirror()
 
     @property
     def problem(self) -> str:
-        """What an operator must repair; usually empty."""
+        """The damage that an operator must repair; usually empty."""
         if not (keys := self.feed.incomplete):
             return ""
         return (
@@ -139,7 +142,7 @@ class Shard:
         self.feed.end_sessions(idle_s=0)
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
-        """Orders batches. `ids` has the transactional ids by producer id.
+        """Assigns offsets to batches, and returns their results once those are durable. `ids` maps producer ids to transactional ids.
 
         Raises:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
@@ -154,22 +157,22 @@ class Shard:
                 for key, batch in zip(keys, batches, strict=True)
                 if batch.is_transactional and not sequencer.is_open(key, batch)
             }
-            with self._verifications.of(begun) as verification:
+            with self._verifications.track(begun) as verification:
                 if begun:
                     await verification.read(ids, self._ports.get_transaction)
                     await self._load(keys)
-                self._check_room()
+                self._check_capacity()
                 results = sequencer.commit(
-                    commits, batches, verification.verdict, self.feed.incomplete
+                    commits, batches, verification.verify, self.feed.incomplete
                 )
             await self.journal.flush()
         return results
 
     async def end_transaction(self, keys: Sequence[LogKey], request: EndRequest) -> list[Result]:
-        """Orders markers."""
+        """Appends a transaction's marker to each log, and returns the results once those are durable."""
         with self._admit(len(keys)):
             await self._load(keys)
-            self._check_room()
+            self._check_capacity()
             results = []
             for key in keys:
                 self._verifications.note_marker(key, request.producer_id)
@@ -186,10 +189,10 @@ class Shard:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
-        """Records the homes' bounds, and returns what the session's copies lack."""
+        """Records a broker's positions and the log bounds that it proposes, and returns the updates that its session lacks."""
         await self._load([position.key for position in positions])
         self._check_open()
-        self.feed.move(session, positions, forgotten, opens)
+        self.feed.update_session(session, positions, forgotten, opens)
         for key, _, _, bounds in positions:
             if bounds is not None:
                 self.sequencer.raise_bounds(key, bounds)
@@ -197,7 +200,7 @@ class Shard:
         return await self.feed.updates(session, max_wait_s)
 
     async def sync(self, keys: Sequence[LogKey], *, mirrored: bool) -> list[int]:
-        """End offsets that are no lower than any acknowledged one; -1 for an unknown log."""
+        """Returns end offsets that are no lower than any acknowledged one; -1 for an unknown log."""
         with self._admit(len(keys)):
             await self._load(keys)
             logs = list(map(self.sequencer.logs.get, keys))
@@ -208,7 +211,7 @@ class Shard:
         return ends
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:
-        """A broker may hear of a new WAL epoch first."""
+        """Refreshes the WAL epoch if a batch is of a later one, because a broker may hear of a new epoch first."""
         newest = max([encoded_coordinates(commit.placeholder) for commit in commits], default=None)
         if newest is not None and wal_epoch_of(newest) > self.sequencer.wal_epoch:
             shards = await self._ports.store.describe()
@@ -223,8 +226,8 @@ class Shard:
         async with self._loading:
             wanted = [key for key in missing if key not in logs]
             for start in range(0, len(wanted), _LOGS_PER_LOAD):
-                some = wanted[start : start + _LOGS_PER_LOAD]
-                self.sequencer.load(await self._ports.store.logs(self.lease.shard, some))
+                page = wanted[start : start + _LOGS_PER_LOAD]
+                self.sequencer.load(await self._ports.store.logs(self.lease.shard, page))
 
     @contextmanager
     def _admit(self, count: int) -> Iterator[None]:
@@ -241,7 +244,7 @@ class Shard:
         if self.journal.is_closed:
             raise NotLeaderError(f"this coordinator no longer owns shard {self.lease.shard}")
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         self._check_open()
         unsaved_bytes = self.journal.unsaved_bytes
         if unsaved_bytes > _CHECKPOINT_BYTES and not self.journal.is_checkpointing:
@@ -262,7 +265,7 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
     """Completes the tail of a shard whose lease this process has just received.
 
     Raises:
-        UnavailableError: The mirror has rounds that the database lacks, and that is now marked (DATABASE_OUTDATED; J4).
+        UnavailableError: The mirror has rounds that the database lacks, so the database is now marked as outdated.
         NotLeaderError: The lease has ended.
         CorruptDataError: The rounds do not lead to the head.
     """
@@ -270,12 +273,12 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
     mirrored = max((name.last_sequence for name in names if name.shard == info.shard), default=0)
     if mirrored > info.head.sequence:
         await ports.store.require_round(info.shard, mirrored)
-        # The database has that round.
+        # The database does have that round, so a later owner wrote it.
         raise NotLeaderError(f"another coordinator has written to shard {info.shard}")
     try:
         await tail.complete(info)
     except CorruptDataError:
-        # A later owner's rounds look the same.
+        # A later owner's rounds cause the same error. This raises `NotLeaderError` in that case.
         await ports.store.append(Lease(info.shard, info.term), info.head, None)
         raise
 

@@ -1,4 +1,4 @@
-"""What a new owner needs of a shard's rounds. A standby keeps it current, so that a takeover reads little."""
+"""Reads the part of a shard's journal that a new owner must replay. A standby keeps it current, so that a takeover reads little."""
 
 import asyncio
 from collections import deque
@@ -14,12 +14,12 @@ from aquifer_coordinator.domain.results import RememberedResults
 
 
 class JournalTail:
-    """It holds no logs, which the owner's checkpoints would change under it.
+    """The recent rounds and results of a journal. It holds no log state, which the owner's checkpoints would outdate.
 
     Attributes:
-        results: Of all rounds up to `head`.
-        rounds: Those that no checkpoint covers.
-        wal_epoch: Of the last round.
+        results: The batch results of all rounds up to `head`.
+        rounds: The rounds that no checkpoint covers.
+        wal_epoch: The WAL epoch of the last round.
     """
 
     def __init__(self, store: JournalStore) -> None:
@@ -44,7 +44,7 @@ class JournalTail:
             self._follow_checkpoint(info)
 
     async def complete(self, info: ShardInfo) -> None:
-        """As `catch_up`, for a shard that nobody else writes. `rounds` then lead from its checkpoint to its head."""
+        """Catches up with a shard that nobody else writes, so that `rounds` lead from its checkpoint to its head."""
         await self.catch_up(info)
         if not self._is_complete(info):
             await self._start_over(info)

@@ -24,13 +24,13 @@ class Verification:
         self._states: dict[int, tuple[Transaction, set[LogKey]]] = {}
 
     async def read(self, ids: Mapping[int, str], get: GetTransaction) -> None:
-        """Reads the transactional ids of the producers."""
+        """Reads the producers' transactions from the transaction log. `ids` maps producer ids to transactional ids."""
         producers = list({producer for _, producer in self._unmarked if producer in ids})
         for start in range(0, len(producers), _READS_AT_ONCE):
-            some = producers[start : start + _READS_AT_ONCE]
-            reads = (get(ids[producer]) for producer in some)
+            page = producers[start : start + _READS_AT_ONCE]
+            reads = (get(ids[producer]) for producer in page)
             states = await asyncio.gather(*reads, return_exceptions=True)
-            for producer, state in zip(some, states, strict=True):
+            for producer, state in zip(page, states, strict=True):
                 if isinstance(state, Transaction):
                     keys = {
                         log_key(partition.topic_id, partition.partition)
@@ -42,11 +42,11 @@ class Verification:
                     raise state
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
-        """What was read may be the transaction that this marker ends."""
+        """Makes the producer's batch wait for another check, because the marker may end the transaction that was read."""
         self._unmarked.discard((key, producer_id))
 
-    def verdict(self, key: LogKey, batch: RecordBatch) -> int:
-        """Implements `Verdict`."""
+    def verify(self, key: LogKey, batch: RecordBatch) -> int:
+        """Implements `TransactionCheck`."""
         if (key, batch.producer_id) not in self._unmarked:
             return Code.EARLY
         state, keys = self._states.get(batch.producer_id, (None, ()))
@@ -59,14 +59,14 @@ class Verification:
 
 
 class Verifications:
-    """Those in progress."""
+    """The verifications in progress, which must learn of every marker."""
 
     def __init__(self) -> None:
         self._running: set[Verification] = set()
 
     @contextmanager
-    def of(self, begun: Collection[tuple[LogKey, int]]) -> Iterator[Verification]:
-        """A verification of producer ids in logs, which hears of markers until the context ends."""
+    def track(self, begun: Collection[tuple[LogKey, int]]) -> Iterator[Verification]:
+        """Yields a verification of pairs of log and producer id, which learns of markers until the context ends."""
         verification = Verification(begun)
         self._running.add(verification)
         try:
@@ -75,6 +75,6 @@ class Verifications:
             self._running.remove(verification)
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
-        """Call in the step that orders a marker."""
+        """Passes a marker to every verification. Call it together with the marker's append, without an await between them."""
         for verification in self._running:
             verification.note_marker(key, producer_id)
