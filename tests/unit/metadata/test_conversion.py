@@ -21,8 +21,8 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import NO_LOG
 from aquifer_metadata.domain.conversion.admission import check_convertible, check_copies_redundant
 from aquifer_metadata.domain.conversion.pending import finding
-from aquifer_metadata.domain.conversion.phases import limit_ms, next_phase, rest_ms
-from aquifer_metadata.domain.conversion.ports import Report, Situation
+from aquifer_metadata.domain.conversion.phases import limit_ms, next_phase, retry_delay_ms
+from aquifer_metadata.domain.conversion.ports import ConversionStatus, Report
 from fixtures.conversion import COORDINATED
 
 SINCE_MS = 10**12
@@ -51,7 +51,7 @@ def situation(phase, elapsed_ms=1_000, failures=0, last=(), **fields):
         target_offset=9,
         changed_ms=SINCE_MS,
     )
-    return Situation(
+    return ConversionStatus(
         topic=TOPIC,
         conversion=conversion,
         now_ms=SINCE_MS + elapsed_ms,
@@ -156,7 +156,7 @@ def test_a_late_attempt_is_given_up_and_the_next_gets_longer(phase, following, e
 
 def test_a_hopeless_conversion_holds_producers_up_rarely():
     hopeless = Conversion(failures=1_000)
-    assert (limit_ms(hopeless), rest_ms(hopeless)) == (30_000, 600_000)
+    assert (limit_ms(hopeless), retry_delay_ms(hopeless)) == (30_000, 600_000)
 
 
 @pytest.mark.parametrize(

@@ -63,13 +63,15 @@ def test_invalid_assignments_are_rejected(
     assignments: dict[int, tuple[int, ...]], reason: ErrorReason
 ) -> None:
     with pytest.raises(InvalidRequestError) as refused:
-        check_assignments(assignments, first_partition=0, known=frozenset({1, 2}), most=2)
+        check_assignments(assignments, first_partition=0, known=frozenset({1, 2}), max_replicas=2)
     assert refused.value.reason is reason
 
 
 def test_the_replication_factor_can_be_limited() -> None:
     with pytest.raises(InvalidRequestError, match="use 3"):
-        check_assignments({0: (1, 2, 3, 4)}, first_partition=0, known=frozenset(range(9)), most=3)
+        check_assignments(
+            {0: (1, 2, 3, 4)}, first_partition=0, known=frozenset(range(9)), max_replicas=3
+        )
 
 
 @pytest.mark.parametrize("racks", ["aabbcc", "aaaabc", "aaab", "abcd"])

@@ -2,8 +2,9 @@
 
 import pytest
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
+from aquifer_core.config.topic import check_topic_configs
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_metadata.domain.topic_config import apply_changes, check_topic_configs
+from aquifer_metadata.domain.topic_config import apply_changes
 
 TIERED = {"remote.storage.enable": "true"}
 

@@ -12,13 +12,13 @@ with loading():
     from aquifer_metadata.app import migrate_only, serve
     from aquifer_metadata.settings import PREFIX, MetadataSettings
 
-_MOST_ARGUMENTS: Final = 2
+_MAX_ARGUMENTS: Final = 2
 
 
 def main() -> NoReturn:
     """Entry point of the command."""
     arguments = sys.argv[1:]
-    if arguments[:1] == ["migrate"] and len(arguments) <= _MOST_ARGUMENTS:
+    if arguments[:1] == ["migrate"] and len(arguments) <= _MAX_ARGUMENTS:
         migration = partial(migrate_only, revision=arguments[-1] if arguments[1:] else "head")
         run_service("aquifer-metadata", MetadataSettings, PREFIX, migration, [])
     run_service("aquifer-metadata", MetadataSettings, PREFIX, serve, arguments)

@@ -81,8 +81,8 @@ from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
-from aquifer_metadata.adapters.postgres.read_replica.source import SqlReplicaSource
-from aquifer_metadata.adapters.postgres.read_replica.store import SqlReplicaStore
+from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplicaSource
+from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -159,22 +159,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await check_schema(database)
         await initialize_cluster(database)
         signal = await stack.enter_async_context(ChangeSignal(database))
-        stores = _cluster_stores(settings, database, signal)
         positions = SqlPositionStore(database)
         detector = RollbackDetector(positions, SystemClock())
-        await stack.enter_async_context(
-            SupervisedLoop(
-                "rollback detection",
-                detector.verify,
-                interval_s=1.0,
-                backoff_max_s=2.0,
-                run_deadline_s=options.statement_timeout_ms / 1000,
-            )
-        )
         older = OlderProcesses(partial(record_older_processes, database))
-        await stack.enter_async_context(
-            SupervisedLoop("older processes", older.flush, interval_s=2.0)
-        )
         server = GrpcServer(
             settings.grpc,
             name="metadata",
@@ -183,82 +170,25 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             guard=DatabaseGuard(detector, older),
         )
         server.add(add_DatabaseServiceServicer_to_server, DatabaseServicer(detector, positions))
-        server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
-        server.add(
-            add_RemoteStoreServiceServicer_to_server,
-            RemoteStoreServicer(
-                SqlRemoteStore(database, SystemClock()), SqlJournalInspection(database)
+        for loop in (
+            SupervisedLoop(
+                "rollback detection",
+                detector.verify,
+                interval_s=1.0,
+                backoff_max_s=2.0,
+                run_deadline_s=options.statement_timeout_ms / 1000,
             ),
-        )
-        server.add(
-            add_TransactionServiceServicer_to_server,
-            TransactionServicer(SqlTransactionLog(database)),
-        )
-        server.add(
-            add_GroupStateServiceServicer_to_server,
-            GroupStateServicer(SqlGroupStateStore(database)),
-        )
-        server.add(
-            add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database))
-        )
-        server.add(
-            add_AccessControlServiceServicer_to_server,
-            AccessControlServicer(SqlAccessStore(database, signal)),
-        )
-        recovery = SqlRecoveryStore(
-            database, signal, max_partitions=settings.cluster.max_partitions_per_topic
-        )
-        server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
-        server.add(
-            add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal))
-        )
-        await stack.enter_async_context(
-            SupervisedLoop(
-                "cluster defaults", partial(change_due_defaults, database, signal), interval_s=2.0
-            )
-        )
-        metadata_topic = SqlMetadataTopicStore(
-            database, signal, _topic_defaults(settings), SystemClock()
-        )
-        server.add(
-            add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(metadata_topic)
-        )
-        ownership = metadata_topic.ownership
-        await stack.enter_async_context(
-            SupervisedLoop(
-                "metadata back end", ownership.refresh, interval_s=1.0, backoff_max_s=2.0
-            )
-        )
-        manager = _remote_log_manager(settings, database, signal)
-        server.add(
-            add_RemoteLogMetadataServiceServicer_to_server,
-            RemoteLogHistoryServicer(manager, manager.past, ownership),
-        )
-        server.add(
-            add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager)
-        )
-        for loop in _serve_other_clusters(server, database, signal):
+            SupervisedLoop("older processes", older.flush, interval_s=2.0),
+            *_serve_cluster(settings, server, database, signal),
+            *_serve_remote_logs(settings, server, database, signal),
+            *_serve_other_clusters(server, database, signal),
+            _serve_trash(settings, server, database, signal),
+            _serve_conversions(server, database, signal),
+        ):
             await stack.enter_async_context(loop)
-        await stack.enter_async_context(_serve_trash(settings, server, database, signal))
-        await stack.enter_async_context(_lease_loop(settings, stores.brokers))
-        await stack.enter_async_context(
-            SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0)
-        )
-        await stack.enter_async_context(
-            SupervisedLoop("shard health", ShardHealth(database).record, interval_s=5.0)
-        )
-        for loop in _history_loops(settings, manager):
-            await stack.enter_async_context(loop)
-        server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
-        await stack.enter_async_context(_serve_conversions(server, database, signal))
-        wal = SqlWalCatalog(database)
-        server.add(
-            add_WalMetadataServiceServicer_to_server,
-            WalMetadataServicer(wal, SqlJournalInspection(database)),
-        )
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
         await epochs.tick(database, signal)  # a restored backup's floor must not be served
-        for loop in _wal_loops(settings, database, signal, wal):
+        for loop in _serve_diskless(settings, server, database, signal):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
 
@@ -371,8 +301,11 @@ def _serve_conversions(
 def _serve_other_clusters(
     server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> list[SupervisedLoop]:
-    """Apache Kafka and read replicas."""
-    source, own = SqlReplicaSource(database), ReadReplicaServicer(SqlReplicaStore(database, signal))
+    """Adds the services for Apache Kafka and read replicas, and returns their loops."""
+    source, own = (
+        SqlReadReplicaSource(database),
+        ReadReplicaServicer(SqlReadReplicaStore(database, signal)),
+    )
     server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
     server.add(add_ReadReplicaServiceServicer_to_server, own)
     kafka = KafkaClusterServicer(SqlKafkaClusters(database))
@@ -383,10 +316,50 @@ def _serve_other_clusters(
     ]
 
 
-def _history_loops(
-    settings: MetadataSettings, manager: PostgresRemoteLogMetadataManager
+def _serve_cluster(
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> list[SupervisedLoop]:
+    """Adds the services for the state of broker nodes, and returns their loops."""
+    stores = _cluster_stores(settings, database, signal)
+    server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
+    transactions, groups = SqlTransactionLog(database), SqlGroupStateStore(database)
+    server.add(add_TransactionServiceServicer_to_server, TransactionServicer(transactions))
+    server.add(add_GroupStateServiceServicer_to_server, GroupStateServicer(groups))
+    server.add(add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database)))
+    access = SqlAccessStore(database, signal)
+    server.add(add_AccessControlServiceServicer_to_server, AccessControlServicer(access))
+    recovery = SqlRecoveryStore(
+        database, signal, max_partitions=settings.cluster.max_partitions_per_topic
+    )
+    server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
+    server.add(add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal)))
+    change_defaults = partial(change_due_defaults, database, signal)
     return [
+        SupervisedLoop("cluster defaults", change_defaults, interval_s=2.0),
+        _lease_loop(settings, stores.brokers),
+        SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0),
+        SupervisedLoop("shard health", ShardHealth(database).record, interval_s=5.0),
+    ]
+
+
+def _serve_remote_logs(
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+) -> list[SupervisedLoop]:
+    """Adds the services for segment metadata, and returns their loops."""
+    store = RemoteStoreServicer(
+        SqlRemoteStore(database, SystemClock()), SqlJournalInspection(database)
+    )
+    server.add(add_RemoteStoreServiceServicer_to_server, store)
+    topic = SqlMetadataTopicStore(database, signal, _topic_defaults(settings), SystemClock())
+    server.add(add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(topic))
+    manager = _remote_log_manager(settings, database, signal)
+    segments = RemoteLogHistoryServicer(manager, manager.past, topic.ownership)
+    server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
+    server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
+    return [
+        SupervisedLoop(
+            "metadata back end", topic.ownership.refresh, interval_s=1.0, backoff_max_s=2.0
+        ),
         SupervisedLoop(
             "forgetting of deleted partitions",
             manager.forgetting.forget_left_over,
@@ -400,9 +373,14 @@ def _history_loops(
     ]
 
 
-def _wal_loops(
-    settings: MetadataSettings, database: Database, signal: ChangeSignal, catalog: SqlWalCatalog
+def _serve_diskless(
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> list[SupervisedLoop]:
+    """Adds the services for the journal and for WAL files, and returns their loops."""
+    server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
+    catalog = SqlWalCatalog(database)
+    wal = WalMetadataServicer(catalog, SqlJournalInspection(database))
+    server.add(add_WalMetadataServiceServicer_to_server, wal)
     loop = partial(SupervisedLoop, interval_s=settings.cluster.wal_epoch_ms / 1000 / 4)
     return [
         loop("WAL epoch", partial(epochs.tick, database, signal)),
@@ -419,7 +397,7 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
         shortest_ms=settings.cluster.stateless_lease_ms,
     )
 
-    async def round_() -> None:
+    async def check_leases() -> None:
         try:
             if not guard.may_expire(await brokers.lease_clock_s()):
                 return
@@ -436,7 +414,7 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
 
     loop = SupervisedLoop(
         "lease expiry",
-        round_,
+        check_leases,
         interval_s=settings.cluster.lease_check_interval_s,
         backoff_max_s=2.0,
         run_deadline_s=settings.database.statement_timeout_ms / 1000 * 3,

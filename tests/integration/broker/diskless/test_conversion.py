@@ -36,7 +36,7 @@ CONVERT = ("--set", "diskless.enable=true", "--set", "diskless.mode=coordinator"
 def _no_time_limits(monkeypatch):
     """A stalled machine must not cost an attempt."""
     monkeypatch.setattr(phases, "limit_ms", lambda _: 600_000)
-    monkeypatch.setattr(phases, "rest_ms", lambda _: 0)
+    monkeypatch.setattr(phases, "retry_delay_ms", lambda _: 0)
 
 
 @pytest.fixture

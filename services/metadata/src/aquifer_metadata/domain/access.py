@@ -1,12 +1,8 @@
 """The store of ACLs, SCRAM credentials and client quotas."""
 
-from typing import Final, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from aquifer_core.bounds.access import ACLS
 from aquifer_core.cluster_metadata.access import AccessStore
-
-MAX_ENTRIES: Final = ACLS.most
-"""Limit on ACLs, and on credentials: every broker reads all of them after a change."""
 
 
 class AccessSummary(NamedTuple):

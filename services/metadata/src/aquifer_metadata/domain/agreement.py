@@ -18,7 +18,7 @@ _NAMED_BROKERS: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Occasion:
+class Trigger:
     """Why the defaults are compared.
 
     Attributes:
@@ -57,7 +57,7 @@ def agree(
     key: str,
     current: ClusterDefault | None,
     brokers: BrokerDefaults,
-    occasion: Occasion,
+    trigger: Trigger,
     *,
     is_relied_on: bool,
 ) -> ClusterDefault | None:
@@ -75,7 +75,7 @@ def agree(
     # A file that merely omits the setting may come from a template.
     is_stated = all(key in stated for stated in brokers.stated.values())
     is_deliberate = (
-        key in occasion.edited or key in brokers.shared or (is_stated and occasion.has_waited)
+        key in trigger.edited or key in brokers.shared or (is_stated and trigger.has_waited)
     )
     if is_deliberate or not is_relied_on or _keeps_all(key, safest, agreed):
         return ClusterDefault(key=key, value=safest)
@@ -83,7 +83,7 @@ def agree(
         key=key,
         value=agreed,
         dispute=f"{_described(values)}, but {agreed or 'none'} on brokers that have left",
-        is_changing=is_stated and occasion.is_awaited,
+        is_changing=is_stated and trigger.is_awaited,
     )
 
 

@@ -49,20 +49,15 @@ class KafkaClusters(Protocol):
         led: Sequence[LedPartition] = (),
     ) -> None:
         """Replaces a broker's report, and keeps `led` unless another cluster or a later leader has the partition."""
-        ...
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         """Claims the topics without an owner, and returns the other clusters that own the rest."""
-        ...
 
     def reports(self) -> AsyncIterator[StoredReport]:
         """By cluster id and broker id."""
-        ...
 
     def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
         """Pages of the topics with segments; an empty name selects all."""
-        ...
 
     async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
         """Returns the brokers that had a report, and the number of released topics."""
-        ...

@@ -15,22 +15,22 @@ class LeaseExpiryGuard:
         self._clock = clock
         self._lease_s = lease_ms / 1000
         self._gap_s = (shortest_ms or lease_ms) / 2000
-        self._last_round_s: float | None = None
+        self._last_check_s: float | None = None
         self._ahead_s = 0.0
-        self._fair_from_s = 0.0
+        self._may_expire_from_s = 0.0
 
     def may_expire(self, lease_clock_s: float) -> bool:
         """Call once per round, with the current time of the lease clock."""
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
-        if self._last_round_s is None or self._is_gap(now_s - self._last_round_s, ahead_s):
-            self._fair_from_s = now_s + self._lease_s
-        self._last_round_s, self._ahead_s = now_s, ahead_s
-        return now_s >= self._fair_from_s
+        if self._last_check_s is None or self._is_gap(now_s - self._last_check_s, ahead_s):
+            self._may_expire_from_s = now_s + self._lease_s
+        self._last_check_s, self._ahead_s = now_s, ahead_s
+        return now_s >= self._may_expire_from_s
 
     def interrupted(self) -> None:
         """Record a failed check: brokers may have been unable to renew too."""
-        self._last_round_s = None
+        self._last_check_s = None
 
     def _is_gap(self, since_last_s: float, ahead_s: float) -> bool:
         return max(since_last_s, abs(ahead_s - self._ahead_s)) > self._gap_s

@@ -9,17 +9,17 @@ from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
 
-def check_replica_count(count: int, most: int | None) -> None:
+def check_replica_count(count: int, max_replicas: int | None) -> None:
     """Enforces `max_replication_factor` and the fixed limit on replicas.
 
     Raises:
         InvalidRequestError: The count is higher (INVALID_REPLICATION_FACTOR).
     """
-    if most is not None and count > most:
+    if max_replicas is not None and count > max_replicas:
         raise InvalidRequestError(
-            f"replication factor {count} is above max_replication_factor; use {most}, or -1 for the default",
+            f"replication factor {count} is above max_replication_factor; use {max_replicas}, or -1 for the default",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
-            metadata={"max": str(most)},
+            metadata={"max": str(max_replicas)},
         )
     REPLICAS.check(count)
 
@@ -39,12 +39,12 @@ def check_unused_factor(factor: int) -> None:
 
 
 def check_can_replicate(
-    replicas: Collection[int], brokers: Sequence[BrokerInfo], most: int | None
+    replicas: Collection[int], brokers: Sequence[BrokerInfo], max_replicas: int | None
 ) -> None:
     """Keeps replicas off stateless brokers, and shared partitions off brokers of a release without replication.
 
     The latter would be listed as in sync without holding any record. An explicit
-    `max_replication_factor` (`most`) above 1 waives that check.
+    `max_replication_factor` (`max_replicas`) above 1 waives that check.
 
     Raises:
         InvalidRequestError: A replica is such a broker (INVALID_REPLICATION_FACTOR).
@@ -59,7 +59,7 @@ def check_can_replicate(
             f"brokers {stateless} are stateless and keep no replicas; choose brokers with a disk",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
-    if len(replicas) == 1 or (most or 1) > 1:
+    if len(replicas) == 1 or (max_replicas or 1) > 1:
         return
     outdated = [
         broker.broker_id
@@ -123,13 +123,13 @@ def check_assignments(
     *,
     first_partition: int,
     known: frozenset[int],
-    most: int | None,
+    max_replicas: int | None,
 ) -> None:
     """Validates a manual replica assignment.
 
     Raises:
         InvalidRequestError: partitions are not consecutive (INVALID_PARTITIONS); replicas are
-            empty, duplicated, unknown or of unequal number, or more than `most`
+            empty, duplicated, unknown or of unequal number, or more than `max_replicas`
             (INVALID_REPLICATION_FACTOR).
     """
     expected = list(range(first_partition, first_partition + len(assignments)))
@@ -139,7 +139,7 @@ def check_assignments(
             reason=ErrorReason.INVALID_PARTITIONS,
         )
     for partition, replicas in assignments.items():
-        check_replica_count(len(replicas), most)
+        check_replica_count(len(replicas), max_replicas)
         check_replicas(partition, replicas, known)
     if len({len(replicas) for replicas in assignments.values()}) > 1:
         raise InvalidRequestError(

@@ -44,7 +44,6 @@ class BrokerStore(Protocol):
         Raises:
             UnavailableError: A recovery is in progress.
         """
-        ...
 
     async def claim(self, claim: BrokerClaim) -> int:
         """Reserves a broker id for a starting process and returns for how many ms; idempotent.
@@ -52,7 +51,6 @@ class BrokerStore(Protocol):
         Raises:
             PreconditionError: a process with other locks has a claim or a lease (STALE_BROKER_EPOCH).
         """
-        ...
 
     async def register(self, broker: BrokerInfo) -> Lease:
         """Grants a broker incarnation a lease, and any leadership that it is eligible for; idempotent.
@@ -60,7 +58,6 @@ class BrokerStore(Protocol):
         Raises:
             PreconditionError: another process has the id (STALE_BROKER_EPOCH).
         """
-        ...
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
         """Renews a lease.
@@ -69,11 +66,9 @@ class BrokerStore(Protocol):
             RemoteResourceNotFoundError: not registered, or expired (BROKER_NOT_FOUND).
             PreconditionError: another incarnation has registered (STALE_BROKER_EPOCH).
         """
-        ...
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
         """Ends a lease at once and moves leadership away; idempotent. A stateless broker is removed when its lease ends."""
-        ...
 
     async def remove(self, broker_id: int) -> None:
         """Deletes the registration and the dynamic settings of a decommissioned broker.
@@ -82,15 +77,12 @@ class BrokerStore(Protocol):
             RemoteResourceNotFoundError: It is not registered.
             InvalidRequestError: It is alive or has replicas.
         """
-        ...
 
     async def lease_clock_s(self) -> float:
         """Time on the lease clock, in seconds since the Unix epoch."""
-        ...
 
     async def shortest_lease_s(self) -> float | None:
         """Seconds until the first lease ends, negative if it is overdue; None without live brokers."""
-        ...
 
     async def expire_leases(self) -> Sequence[int]:
         """Expires overdue leases, elects new leaders and returns the affected brokers. Runs on one
@@ -98,7 +90,6 @@ class BrokerStore(Protocol):
 
         A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
         """
-        ...
 
 
 class ClockStore(Protocol):
@@ -106,11 +97,9 @@ class ClockStore(Protocol):
 
     async def describe(self) -> ClockReadings:
         """Reads the time and the reports of the last half minute."""
-        ...
 
     async def report(self, process: str, skew_ms: int) -> None:
         """Records how far a process's clock is ahead; 0 withdraws its report. Idempotent."""
-        ...
 
 
 class TopicStore(Protocol):
@@ -119,28 +108,23 @@ class TopicStore(Protocol):
     @property
     def max_partitions(self) -> int:
         """The most partitions that a topic may have."""
-        ...
 
     async def creation_defaults(self) -> Mapping[str, str]:
         """The cluster's `num.partitions` and `default.replication.factor`, each only if it is certain."""
-        ...
 
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
         """Creates topics, with one result each."""
-        ...
 
     async def delete(self, names: Sequence[str], topic_ids: Sequence[KafkaUuid]) -> TopicResults:
         """Deletes topics and their group offsets, with one result each.
 
         Their remote partitions are marked for deletion atomically, and accept no further copies.
         """
-        ...
 
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
     ) -> TopicResults:
         """Adds partitions, with one result per topic."""
-        ...
 
 
 class ConfigStore(Protocol):
@@ -155,7 +139,6 @@ class ConfigStore(Protocol):
             RemoteResourceNotFoundError: no such topic.
             InvalidConfigurationError: a key or value is invalid.
         """
-        ...
 
     async def describe(self, resource: ConfigResource) -> Mapping[str, str]:
         """The explicitly set configs.
@@ -163,11 +146,9 @@ class ConfigStore(Protocol):
         Raises:
             RemoteResourceNotFoundError: no such topic.
         """
-        ...
 
     async def topic_defaults(self, resource: ConfigResource) -> Mapping[str, str] | None:
         """The topic defaults in a broker's file; None if it sent none, or is no registered broker."""
-        ...
 
 
 class PartitionStore(Protocol):
@@ -179,7 +160,6 @@ class PartitionStore(Protocol):
 
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
         """Applies ISR changes in one transaction."""
-        ...
 
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
@@ -189,13 +169,11 @@ class PartitionStore(Protocol):
         Raises:
             PreconditionError: The registration has ended (STALE_BROKER_EPOCH).
         """
-        ...
 
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
     ) -> tuple[list[PartitionResult], int]:
         """Holds elections; also returns the cluster version."""
-        ...
 
     async def reassign(
         self,
@@ -204,7 +182,6 @@ class PartitionStore(Protocol):
         per_partition: bool = False,
     ) -> tuple[list[PartitionResult], int]:
         """Starts, replaces or cancels reassignments; also returns the cluster version."""
-        ...
 
 
 class GroupStore(Protocol):
@@ -219,7 +196,6 @@ class GroupStore(Protocol):
         self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None
     ) -> None:
         """Stores offsets atomically; unfenced if no coordinator is given."""
-        ...
 
     async def fetch(
         self,
@@ -229,7 +205,6 @@ class GroupStore(Protocol):
         limit: int | None = None,
     ) -> Sequence[GroupOffset]:
         """Existing offsets of the named partitions, or of all, sorted by topic and partition."""
-        ...
 
     async def delete(
         self,
@@ -238,7 +213,6 @@ class GroupStore(Protocol):
         coordinator: Coordination | None,
     ) -> None:
         """Deletes the given partitions' offsets, or the whole group; unfenced without a coordinator. Idempotent."""
-        ...
 
     async def due(
         self,
@@ -248,17 +222,14 @@ class GroupStore(Protocol):
         limit: int | None = None,
     ) -> Sequence[DueOffsets]:
         """What `expire` could change, sorted by group and topic."""
-        ...
 
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None
     ) -> int:
         """Applies `expiry` and drops offsets of deleted topics; returns how many were deleted. Idempotent."""
-        ...
 
     async def group_ids(self, after: str = "", limit: int | None = None) -> Sequence[str]:
         """Groups that have offsets, sorted."""
-        ...
 
 
 class TransactionStore(Protocol):
@@ -266,11 +237,9 @@ class TransactionStore(Protocol):
 
     async def allocate_producer_ids(self, count: int) -> int:
         """Reserves a block of ids that is never reissued; returns the first."""
-        ...
 
     async def get(self, transactional_id: str) -> TransactionState | None:
         """State of a transactional id, None when unknown."""
-        ...
 
     async def put(self, state: TransactionState) -> int:
         """Writes a state, compare-and-set on its version; returns the new version.
@@ -278,7 +247,6 @@ class TransactionStore(Protocol):
         Raises:
             ConcurrentUpdateError: the version has changed.
         """
-        ...
 
 
 class ClusterWatch(Protocol):
@@ -286,7 +254,6 @@ class ClusterWatch(Protocol):
 
     def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
         """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely."""
-        ...
 
 
 class RemoteLogHistory(Protocol):
@@ -294,7 +261,6 @@ class RemoteLogHistory(Protocol):
 
     async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
         """The highest end offset of the epoch's finished segments whose deletion is in the history."""
-        ...
 
     def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
@@ -304,4 +270,3 @@ class RemoteLogHistory(Protocol):
         Raises:
             OffsetOutOfRangeError: the history does not reach back that far.
         """
-        ...

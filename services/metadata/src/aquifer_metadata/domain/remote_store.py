@@ -31,42 +31,32 @@ class RemoteStore(Protocol):
 
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes."""
-        ...
 
     async def bind(
         self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
     ) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
-        ...
 
     async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
         """The binding, and the id that every caller gets for a new store until that binding changes."""
-        ...
 
     async def owner(self, topic_id: KafkaUuid | None) -> OwnerState:
         """The cluster's identity, and whether it has this topic."""
-        ...
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         """See `AdmitNewCluster`."""
-        ...
 
     async def sample_wal_files(self) -> tuple[str, list[str]]:
         """The cluster id and the names of the newest pinned WAL files."""
-        ...
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         """The last finished segments of the most recently written partitions."""
-        ...
 
     def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
         """Pages of unfinished deletions that no manager is responsible for."""
-        ...
 
     async def partitions(self, topic: str) -> list[tuple[TopicIdPartition, bool]]:
         """Partitions of all topics with a name, each with whether it has segments."""
-        ...
 
     def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
         """Pages of totals, for the same partitions as `partitions`."""
-        ...

@@ -8,7 +8,7 @@ is marked as outdated.
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import structlog
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY, DatabasePosition
@@ -84,6 +84,12 @@ class PositionStore(Protocol):
         """Settings under which commits can be lost."""
 
 
+class _ForeignCall(NamedTuple):
+    position: DatabasePosition
+    caller: str
+    at_s: float
+
+
 class RollbackDetector:
     """Compares the database with the positions of this process and its callers. Concurrent callers share statements."""
 
@@ -92,7 +98,7 @@ class RollbackDetector:
         self._clock = clock
         self._writer = secrets.token_hex(8)
         self._history: History | None = None
-        self._foreign: tuple[DatabasePosition, str, float] | None = None
+        self._foreign: _ForeignCall | None = None
         self.position: DatabasePosition | None = None
         self.identity = ""
         self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
@@ -112,7 +118,7 @@ class RollbackDetector:
         if history is None or not (seen is None or self._is_known(seen, history)):
             history = await self._reads.answer(seen)
             if seen is not None and not (history.outdated or history.contains(seen)):
-                self._foreign = seen, caller, self._clock.monotonic_s()
+                self._foreign = _ForeignCall(seen, caller, self._clock.monotonic_s())
                 raise _refusal(_FOREIGN.format(caller=caller))
         if history.outdated:
             raise _refusal(history.problem)
@@ -151,13 +157,13 @@ class RollbackDetector:
     async def problem(self) -> str:
         """Why requests are refused, or were in the last minute; empty if none."""
         foreign = self._foreign
-        history = await self._reads.answer(foreign[0] if foreign else None)
+        history = await self._reads.answer(foreign.position if foreign else None)
         if history.outdated:
             return history.problem
-        if foreign is None or history.contains(foreign[0]):
+        if foreign is None or history.contains(foreign.position):
             return ""
-        is_recent = self._clock.monotonic_s() - foreign[2] < _FOREIGN_REPORTED_S
-        return _FOREIGN.format(caller=foreign[1]) if is_recent else ""
+        is_recent = self._clock.monotonic_s() - foreign.at_s < _FOREIGN_REPORTED_S
+        return _FOREIGN.format(caller=foreign.caller) if is_recent else ""
 
     def _current(self) -> History | None:
         """The last comparison, if it still holds. A rebuild through another replica may have ended an outdated state."""

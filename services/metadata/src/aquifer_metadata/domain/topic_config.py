@@ -6,23 +6,9 @@ from aquifer_core.bounds.stored import LIST_CHANGES
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.sizes import check_value_size
-from aquifer_core.config.topic import (
-    REMOTE_STORAGE_ENABLE,
-    TOPIC_DEFINITIONS,
-    UNCLEAN_ELECTION,
-    check_topic_configs,
-    is_true,
-)
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.escaping import shortened
-
-__all__ = [
-    "REMOTE_STORAGE_ENABLE",
-    "UNCLEAN_ELECTION",
-    "apply_changes",
-    "check_topic_configs",
-    "is_true",
-]
 
 LIST_OPERATIONS = (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
 _LISTS = frozenset(

@@ -156,30 +156,23 @@ class TrashStore(Protocol):
 
     async def describe(self) -> TrashState:
         """Returns the cluster's grace period."""
-        ...
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """Returns what to do with a segment that is being deleted."""
-        ...
 
     def deleted_topics(
         self, name: str, *, with_sizes: bool
     ) -> AsyncIterator[Sequence[DeletedTopic]]:
         """Yields pages of the deleted topics with a name, or of all."""
-        ...
 
     async def fates(self, topic_ids: Collection[KafkaUuid]) -> Mapping[KafkaUuid, bool]:
         """Returns, for each of the topics that does not exist, whether it is in the trash."""
-        ...
 
     async def release(self, topic_ids: Collection[KafkaUuid]) -> None:
         """Ends the grace period of deleted topics."""
-        ...
 
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
         """Allots the id of a topic for restored segments."""
-        ...
 
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
         """Appends finished segments to a partition of such a topic, if they simply continue it."""
-        ...

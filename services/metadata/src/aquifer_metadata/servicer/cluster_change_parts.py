@@ -78,17 +78,17 @@ def _items(
             yield {"topics": [piece]}
 
 
-def _pieces(topic: TopicInfo, part_bytes: int, most: int) -> Iterator[pb.Topic]:
+def _pieces(topic: TopicInfo, part_bytes: int, max_partitions: int) -> Iterator[pb.Topic]:
     """Splits a large topic into pieces with the same id. Only the first has the configs and gaps."""
     whole = topic_to_pb(topic)
-    if len(topic.partitions) <= most and whole.ByteSize() <= part_bytes:
+    if len(topic.partitions) <= max_partitions and whole.ByteSize() <= part_bytes:
         yield whole
         return
     yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs, gaps=whole.gaps)
     largest_bytes = max((partition.ByteSize() for partition in whole.partitions), default=0)
-    most = max(1, min(most, part_bytes // (largest_bytes + 1)))
-    for first in range(0, len(topic.partitions), most):
-        partitions = whole.partitions[first : first + most]
+    max_partitions = max(1, min(max_partitions, part_bytes // (largest_bytes + 1)))
+    for first in range(0, len(topic.partitions), max_partitions):
+        partitions = whole.partitions[first : first + max_partitions]
         yield pb.Topic(topic_id=whole.topic_id, name=whole.name, partitions=partitions)
 
 

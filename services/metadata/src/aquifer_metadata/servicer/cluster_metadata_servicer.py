@@ -2,9 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, TypeAlias
 
-import grpc.aio
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceServicer
 from aquifer_core.bounds import stored
@@ -22,9 +20,6 @@ from aquifer_metadata.domain.producer_ids import check_block_size
 from aquifer_metadata.servicer import cluster_requests
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 from aquifer_metadata.servicer.cluster_responses import fit_configs, fit_results
-
-# In quotes: the class is generic in its stub only.
-Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 _MAX_NAME_LENGTH = 500
 
@@ -50,12 +45,12 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         self._stores = stores
 
     async def AllocateBrokerId(
-        self, request: pb.AllocateBrokerIdRequest, context: Context
+        self, request: pb.AllocateBrokerIdRequest, context: object
     ) -> pb.AllocateBrokerIdResponse:
         return pb.AllocateBrokerIdResponse(broker_id=await self._stores.brokers.allocate_id())
 
     async def ClaimBrokerId(
-        self, request: pb.ClaimBrokerIdRequest, context: Context
+        self, request: pb.ClaimBrokerIdRequest, context: object
     ) -> pb.ClaimBrokerIdResponse:
         _check_broker_id(request.broker_id)
         uuid_from_pb(request.incarnation, "incarnation")
@@ -67,7 +62,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.ClaimBrokerIdResponse(lease_ms=await self._stores.brokers.claim(claim))
 
     async def RegisterBroker(
-        self, request: pb.RegisterBrokerRequest, context: Context
+        self, request: pb.RegisterBrokerRequest, context: object
     ) -> pb.RegisterBrokerResponse:
         cluster_requests.check_registration(request)
         broker = _valid_broker(request.broker)
@@ -79,25 +74,25 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
 
     async def Heartbeat(
-        self, request: pb.HeartbeatRequest, context: Context
+        self, request: pb.HeartbeatRequest, context: object
     ) -> pb.HeartbeatResponse:
         lease = await self._stores.brokers.heartbeat(request.broker_id, request.broker_epoch)
         return pb.HeartbeatResponse(lease_ms=lease.lease_ms, version=lease.version)
 
     async def UnregisterBroker(
-        self, request: pb.UnregisterBrokerRequest, context: Context
+        self, request: pb.UnregisterBrokerRequest, context: object
     ) -> pb.UnregisterBrokerResponse:
         await self._stores.brokers.unregister(request.broker_id, request.broker_epoch)
         return pb.UnregisterBrokerResponse()
 
     async def RemoveBroker(
-        self, request: pb.RemoveBrokerRequest, context: Context
+        self, request: pb.RemoveBrokerRequest, context: object
     ) -> pb.RemoveBrokerResponse:
         await self._stores.brokers.remove(request.broker_id)
         return pb.RemoveBrokerResponse()
 
     async def DescribeClocks(
-        self, request: pb.DescribeClocksRequest, context: Context
+        self, request: pb.DescribeClocksRequest, context: object
     ) -> pb.DescribeClocksResponse:
         readings = await self._stores.clocks.describe()
         return pb.DescribeClocksResponse(
@@ -110,14 +105,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
 
     async def ReportClock(
-        self, request: pb.ReportClockRequest, context: Context
+        self, request: pb.ReportClockRequest, context: object
     ) -> pb.ReportClockResponse:
         process = _valid_name(request.skew.process, "skew.process")
         await self._stores.clocks.report(process, request.skew.skew_ms)
         return pb.ReportClockResponse()
 
     async def CreateTopics(
-        self, request: pb.CreateTopicsRequest, context: Context
+        self, request: pb.CreateTopicsRequest, context: object
     ) -> pb.CreateTopicsResponse:
         cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
         created = await self._stores.topics.create(
@@ -131,7 +126,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_results(response)
 
     async def DeleteTopics(
-        self, request: pb.DeleteTopicsRequest, context: Context
+        self, request: pb.DeleteTopicsRequest, context: object
     ) -> pb.DeleteTopicsResponse:
         stored.TOPICS_PER_REQUEST.check(len(request.names) + len(request.topic_ids))
         cluster_requests.check_topic_names(request.names)
@@ -145,7 +140,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_results(response)
 
     async def CreatePartitions(
-        self, request: pb.CreatePartitionsRequest, context: Context
+        self, request: pb.CreatePartitionsRequest, context: object
     ) -> pb.CreatePartitionsResponse:
         cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
         cluster_requests.check_topic_names(topic.name for topic in request.topics)
@@ -160,7 +155,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_results(response)
 
     async def AlterConfigs(
-        self, request: pb.AlterConfigsRequest, context: Context
+        self, request: pb.AlterConfigsRequest, context: object
     ) -> pb.AlterConfigsResponse:
         stored.CONFIG_CHANGES.check(len(request.changes))
         resource = _config_resource(request.resource_type, request.resource_name)
@@ -172,7 +167,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_configs(pb.AlterConfigsResponse(version=version), _shown(resource, configs))
 
     async def DescribeConfigs(
-        self, request: pb.DescribeConfigsRequest, context: Context
+        self, request: pb.DescribeConfigsRequest, context: object
     ) -> pb.DescribeConfigsResponse:
         resource = _config_resource(request.resource_type, request.resource_name)
         configs = _shown(resource, await self._stores.configs.describe(resource))
@@ -190,7 +185,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return response
 
     async def AlterPartition(
-        self, request: pb.AlterPartitionRequest, context: Context
+        self, request: pb.AlterPartitionRequest, context: object
     ) -> pb.AlterPartitionResponse:
         cluster_requests.check_isr_changes([request])
         [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
@@ -199,7 +194,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.AlterPartitionResponse(partition=convert.partition_result_to_pb(result).partition)
 
     async def AlterPartitions(
-        self, request: pb.AlterPartitionsRequest, context: Context
+        self, request: pb.AlterPartitionsRequest, context: object
     ) -> pb.AlterPartitionsResponse:
         cluster_requests.check_isr_changes(request.changes)
         results = await self._stores.partitions.change_isrs(
@@ -210,7 +205,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
 
     async def ReportReplicas(
-        self, request: pb.ReportReplicasRequest, context: Context
+        self, request: pb.ReportReplicasRequest, context: object
     ) -> pb.ReportReplicasResponse:
         stored.CHANGED_PARTITIONS.check(len(request.reports))
         await self._stores.partitions.report_replicas(
@@ -221,7 +216,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.ReportReplicasResponse()
 
     async def ElectLeaders(
-        self, request: pb.ElectLeadersRequest, context: Context
+        self, request: pb.ElectLeadersRequest, context: object
     ) -> pb.ElectLeadersResponse:
         cluster_requests.check_named(request.partitions)
         results, version = await self._stores.partitions.elect_leaders(
@@ -236,7 +231,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_results(response)
 
     async def ReassignPartitions(
-        self, request: pb.ReassignPartitionsRequest, context: Context
+        self, request: pb.ReassignPartitionsRequest, context: object
     ) -> pb.ReassignPartitionsResponse:
         cluster_requests.check_named(request.reassignments)
         results, version = await self._stores.partitions.reassign(
@@ -256,7 +251,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return fit_results(response)
 
     async def WatchClusterMetadata(
-        self, request: pb.WatchClusterMetadataRequest, context: Context
+        self, request: pb.WatchClusterMetadataRequest, context: object
     ) -> AsyncIterator[pb.WatchClusterMetadataResponse]:
         async for change in self._stores.watch.changes(request.from_version):
             if not request.accepts_parts:
@@ -266,14 +261,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
                 yield part
 
     async def AllocateProducerIds(
-        self, request: pb.AllocateProducerIdsRequest, context: Context
+        self, request: pb.AllocateProducerIdsRequest, context: object
     ) -> pb.AllocateProducerIdsResponse:
         count = check_block_size(request.count)
         first = await self._stores.transactions.allocate_producer_ids(count)
         return pb.AllocateProducerIdsResponse(first_producer_id=first, count=count)
 
     async def CommitOffsets(
-        self, request: pb.CommitOffsetsRequest, context: Context
+        self, request: pb.CommitOffsetsRequest, context: object
     ) -> pb.CommitOffsetsResponse:
         await self._stores.groups.commit(
             request.group_id,
@@ -283,7 +278,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.CommitOffsetsResponse()
 
     async def FetchOffsets(
-        self, request: pb.FetchOffsetsRequest, context: Context
+        self, request: pb.FetchOffsetsRequest, context: object
     ) -> pb.FetchOffsetsResponse:
         after = TopicPartition(topic=request.after.topic, partition=request.after.partition)
         offsets = await self._stores.groups.fetch(
@@ -298,7 +293,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.FetchOffsetsResponse(offsets=page, has_more=has_more)
 
     async def DeleteOffsets(
-        self, request: pb.DeleteOffsetsRequest, context: Context
+        self, request: pb.DeleteOffsetsRequest, context: object
     ) -> pb.DeleteOffsetsResponse:
         await self._stores.groups.delete(
             request.group_id,
@@ -308,7 +303,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.DeleteOffsetsResponse()
 
     async def ListDueOffsets(
-        self, request: pb.ListDueOffsetsRequest, context: Context
+        self, request: pb.ListDueOffsetsRequest, context: object
     ) -> pb.ListDueOffsetsResponse:
         due = await self._stores.groups.due(
             request.expiry_time_ms,
@@ -320,7 +315,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.ListDueOffsetsResponse(due=page, has_more=has_more)
 
     async def ExpireOffsets(
-        self, request: pb.ExpireOffsetsRequest, context: Context
+        self, request: pb.ExpireOffsetsRequest, context: object
     ) -> pb.ExpireOffsetsResponse:
         expiry = OffsetExpiry(
             topics=tuple(request.topics),
@@ -334,14 +329,14 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         return pb.ExpireOffsetsResponse(deleted=deleted)
 
     async def ListGroups(
-        self, request: pb.ListGroupsRequest, context: Context
+        self, request: pb.ListGroupsRequest, context: object
     ) -> pb.ListGroupsResponse:
         ids = await self._stores.groups.group_ids(request.after, rows_to_read(request.page_size))
         page, has_more = first_page(ids, request.page_size)
         return pb.ListGroupsResponse(group_ids=page, has_more=has_more)
 
     async def GetTransactionState(
-        self, request: pb.GetTransactionStateRequest, context: Context
+        self, request: pb.GetTransactionStateRequest, context: object
     ) -> pb.GetTransactionStateResponse:
         state = await self._stores.transactions.get(request.transactional_id)
         return pb.GetTransactionStateResponse(
@@ -349,7 +344,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
 
     async def PutTransactionState(
-        self, request: pb.PutTransactionStateRequest, context: Context
+        self, request: pb.PutTransactionStateRequest, context: object
     ) -> pb.PutTransactionStateResponse:
         version = await self._stores.transactions.put(
             convert.transaction_state_from_pb(request.state)

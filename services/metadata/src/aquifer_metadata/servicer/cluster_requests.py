@@ -27,10 +27,14 @@ def check_registration(request: pb.RegisterBrokerRequest) -> None:
             stored.check_no_nul(text, what)
 
 
-def check_assigned(topics: Sequence[pb.NewTopic] | Sequence[pb.NewPartitions], most: int) -> None:
-    """Raises `InvalidRequestError` for too many topics or assignments; `most` partitions may be created."""
+def check_assigned(
+    topics: Sequence[pb.NewTopic] | Sequence[pb.NewPartitions], max_partitions: int
+) -> None:
+    """Raises `InvalidRequestError` for too many topics or assignments; `max_partitions` partitions may be created."""
     stored.TOPICS_PER_REQUEST.check(len(topics))
-    stored.new_partitions_bound(most).check(sum(len(topic.assignments) for topic in topics))
+    stored.new_partitions_bound(max_partitions).check(
+        sum(len(topic.assignments) for topic in topics)
+    )
 
 
 def check_isr_changes(changes: Sequence[pb.AlterPartitionRequest]) -> None:

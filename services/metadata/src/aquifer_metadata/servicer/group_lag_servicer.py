@@ -10,8 +10,6 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.group_pages import pages
 
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
-
 _KINDS: Final = {pb.LAG_KIND_CONSUMER: LagKind.CONSUMER, pb.LAG_KIND_SHARE: LagKind.SHARE}
 
 
@@ -31,7 +29,7 @@ class GroupLagServicer(GroupLagServiceServicer):
         self._store = store
 
     async def SummarizeGroupLag(
-        self, request: pb.SummarizeGroupLagRequest, context: Context
+        self, request: pb.SummarizeGroupLagRequest, context: object
     ) -> pb.SummarizeGroupLagResponse:
         if request.kind not in _KINDS or request.limit < 1:
             raise InvalidRequestError("a kind and a positive limit are required")

@@ -3,15 +3,13 @@
 from typing import Protocol
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceServicer
 from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState, StoredGroup
-from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import first_page, rows_to_read
 
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+from aquifer_metadata.servicer.messages import coordination_of
 
 
 class PagedGroupStateStore(GroupStateStore, Protocol):
@@ -33,29 +31,29 @@ class GroupStateServicer(GroupStateServiceServicer):
         self._store = store
 
     async def ListGroupStates(
-        self, request: pb.ListGroupStatesRequest, context: Context
+        self, request: pb.ListGroupStatesRequest, context: object
     ) -> pb.ListGroupStatesResponse:
         ids = await self._store.group_ids(request.after, rows_to_read(request.page_size))
         page, has_more = first_page(ids, request.page_size)
         return pb.ListGroupStatesResponse(group_ids=page, has_more=has_more)
 
     async def GetGroupState(
-        self, request: pb.GetGroupStateRequest, context: Context
+        self, request: pb.GetGroupStateRequest, context: object
     ) -> pb.GetGroupStateResponse:
         group = await self._store.get(request.group_id)
         return pb.GetGroupStateResponse(version=group.version, document=group.document)
 
     async def PutGroupState(
-        self, request: pb.PutGroupStateRequest, context: Context
+        self, request: pb.PutGroupStateRequest, context: object
     ) -> pb.PutGroupStateResponse:
         group = StoredGroup(request.version, request.document)
         await self._store.put(
-            request.group_id, group, request.expected_version, _coordination(request.coordinator)
+            request.group_id, group, request.expected_version, coordination_of(request.coordinator)
         )
         return pb.PutGroupStateResponse()
 
     async def ListShareStates(
-        self, request: pb.ListShareStatesRequest, context: Context
+        self, request: pb.ListShareStatesRequest, context: object
     ) -> pb.ListShareStatesResponse:
         after = share_state_from_pb(request.after) if request.HasField("after") else None
         states = await self._store.shares(request.group_id, after, rows_to_read(request.page_size))
@@ -65,14 +63,16 @@ class GroupStateServicer(GroupStateServiceServicer):
         return pb.ListShareStatesResponse(states=page, has_more=has_more)
 
     async def ResetShareStates(
-        self, request: pb.ResetShareStatesRequest, context: Context
+        self, request: pb.ResetShareStatesRequest, context: object
     ) -> pb.ResetShareStatesResponse:
         states = [share_state_from_pb(state) for state in request.states]
-        await self._store.reset_shares(request.group_id, states, _coordination(request.coordinator))
+        await self._store.reset_shares(
+            request.group_id, states, coordination_of(request.coordinator)
+        )
         return pb.ResetShareStatesResponse()
 
     async def ClaimShareState(
-        self, request: pb.ClaimShareStateRequest, context: Context
+        self, request: pb.ClaimShareStateRequest, context: object
     ) -> pb.ClaimShareStateResponse:
         topic_id = KafkaUuid.parse(request.topic_id)
         state = await self._store.claim_share(
@@ -81,16 +81,8 @@ class GroupStateServicer(GroupStateServiceServicer):
         return pb.ClaimShareStateResponse(state=share_state_to_pb(state))
 
     async def WriteShareState(
-        self, request: pb.WriteShareStateRequest, context: Context
+        self, request: pb.WriteShareStateRequest, context: object
     ) -> pb.WriteShareStateResponse:
         state = share_state_from_pb(request.state)
         await self._store.write_share(request.group_id, state, request.token, request.sequence)
         return pb.WriteShareStateResponse()
-
-
-def _coordination(message: GroupCoordinator) -> Coordination:
-    return Coordination(
-        broker_id=message.broker_id,
-        broker_epoch=message.broker_epoch,
-        cluster_version=message.cluster_version,
-    )

@@ -11,7 +11,6 @@ from aquifer_rpc import convert
 from aquifer_rpc.convert.cluster import broker_to_pb, new_topic_from_pb, topic_to_pb
 
 from aquifer_metadata.domain.metadata_topic import MetadataTopicStore
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
 
 
 class MetadataTopicServicer(MetadataTopicServiceServicer):
@@ -21,7 +20,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         self._store = store
 
     async def DescribeMetadataTopic(
-        self, request: pb.DescribeMetadataTopicRequest, context: Context
+        self, request: pb.DescribeMetadataTopicRequest, context: object
     ) -> pb.DescribeMetadataTopicResponse:
         topic, brokers = await self._store.describe()
         return pb.DescribeMetadataTopicResponse(
@@ -33,7 +32,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         )
 
     async def CreateMetadataTopic(
-        self, request: pb.CreateMetadataTopicRequest, context: Context
+        self, request: pb.CreateMetadataTopicRequest, context: object
     ) -> pb.CreateMetadataTopicResponse:
         await self._store.create(
             new_topic_from_pb(request.topic), validate_only=request.validate_only
@@ -41,14 +40,14 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         return pb.CreateMetadataTopicResponse()
 
     async def ActivateMetadataTopic(
-        self, request: pb.ActivateMetadataTopicRequest, context: Context
+        self, request: pb.ActivateMetadataTopicRequest, context: object
     ) -> pb.ActivateMetadataTopicResponse:
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id")
         await self._store.set_state(topic_id, TopicState.NEW, TopicState.ACTIVE, None)
         return pb.ActivateMetadataTopicResponse()
 
     async def GetPartitionDeletion(
-        self, request: pb.GetPartitionDeletionRequest, context: Context
+        self, request: pb.GetPartitionDeletionRequest, context: object
     ) -> pb.GetPartitionDeletionResponse:
         state, version = await self._store.deletion(convert.tip_from_pb(request.topic_id_partition))
         return pb.GetPartitionDeletionResponse(
@@ -57,13 +56,13 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         )
 
     async def BeginMetadataExport(
-        self, request: pb.BeginMetadataExportRequest, context: Context
+        self, request: pb.BeginMetadataExportRequest, context: object
     ) -> pb.BeginMetadataExportResponse:
         await self._store.begin_export(new_topic_from_pb(request.topic))
         return pb.BeginMetadataExportResponse()
 
     async def ListClusterPartitions(
-        self, request: pb.ListClusterPartitionsRequest, context: Context
+        self, request: pb.ListClusterPartitionsRequest, context: object
     ) -> AsyncIterator[pb.ListClusterPartitionsResponse]:
         for tip, version, leader_epoch in await self._store.partitions():
             yield pb.ListClusterPartitionsResponse(
@@ -73,7 +72,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
             )
 
     async def ReplacePartitionMetadata(
-        self, request: pb.ReplacePartitionMetadataRequest, context: Context
+        self, request: pb.ReplacePartitionMetadataRequest, context: object
     ) -> pb.ReplacePartitionMetadataResponse:
         has_start = request.HasField("earliest_log_offset")
         page = PartitionSnapshot(
@@ -87,7 +86,7 @@ class MetadataTopicServicer(MetadataTopicServiceServicer):
         return pb.ReplacePartitionMetadataResponse()
 
     async def SetMetadataTopicState(
-        self, request: pb.SetMetadataTopicStateRequest, context: Context
+        self, request: pb.SetMetadataTopicStateRequest, context: object
     ) -> pb.SetMetadataTopicStateResponse:
         await self._store.set_state(
             convert.uuid_from_pb(request.topic_id, "topic_id"),

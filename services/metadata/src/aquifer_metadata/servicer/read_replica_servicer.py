@@ -20,7 +20,7 @@ from aquifer_rpc.convert.read_replica import (
 from aquifer_rpc.replica_reports import source_findings
 from aquifer_rpc.telemetry.findings import FindingsGauge
 
-from aquifer_metadata.domain.read_replica.ports import ReplicaSource, ReplicaStore
+from aquifer_metadata.domain.read_replica.ports import ReadReplicaSource, ReadReplicaStore
 from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 
@@ -29,9 +29,9 @@ _MAX_EPOCH: Final = 1 << 30
 
 
 class ReplicaSourceServicer(ReplicaSourceServiceServicer):
-    """Serves `ReplicaSource`."""
+    """Serves `ReadReplicaSource`."""
 
-    def __init__(self, source: ReplicaSource) -> None:
+    def __init__(self, source: ReadReplicaSource) -> None:
         self._source = source
 
     async def ListSourceTopics(
@@ -60,9 +60,9 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
 
 
 class ReadReplicaServicer(ReadReplicaServiceServicer):
-    """Serves `ReplicaStore`."""
+    """Serves `ReadReplicaStore`."""
 
-    def __init__(self, store: ReplicaStore) -> None:
+    def __init__(self, store: ReadReplicaStore) -> None:
         self._store = store
         self._findings: FindingsGauge | None = None
 

@@ -8,11 +8,8 @@ from aquifer_rpc import convert
 
 from aquifer_metadata.domain.metadata_topic import SegmentOwnership
 from aquifer_metadata.domain.ports import RemoteLogHistory
-from aquifer_metadata.servicer.remote_log_metadata_servicer import (
-    PAGE_SIZE,
-    Context,
-    RemoteLogMetadataServicer,
-)
+from aquifer_metadata.servicer.messages import in_pages
+from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMetadataServicer
 
 
 class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
@@ -28,7 +25,7 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
         self._history = history
 
     async def GetHighestOffsetForEpoch(
-        self, request: pb.GetHighestOffsetForEpochRequest, context: Context
+        self, request: pb.GetHighestOffsetForEpochRequest, context: object
     ) -> pb.GetHighestOffsetForEpochResponse:
         response = await super().GetHighestOffsetForEpoch(request, context)
         if request.with_deleted_offset:
@@ -39,14 +36,10 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
         return response
 
     async def ListRemoteLogSegmentsAt(
-        self, request: pb.ListRemoteLogSegmentsAtRequest, context: Context
+        self, request: pb.ListRemoteLogSegmentsAtRequest, context: object
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsAtResponse]:
         tip = await self._owned(request.topic_id_partition)
-        page = pb.ListRemoteLogSegmentsAtResponse()
-        async for segment in self._history.segments_at(tip, request.timestamp_ms):
-            page.segments.append(convert.segment_metadata_to_pb(segment))
-            if len(page.segments) == PAGE_SIZE:
-                yield page
-                page = pb.ListRemoteLogSegmentsAtResponse()
-        if page.segments:
-            yield page
+        async for page in in_pages(self._history.segments_at(tip, request.timestamp_ms)):
+            yield pb.ListRemoteLogSegmentsAtResponse(
+                segments=map(convert.segment_metadata_to_pb, page)
+            )

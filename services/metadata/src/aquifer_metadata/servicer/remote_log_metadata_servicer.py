@@ -14,6 +14,7 @@ from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
 from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.capabilities.segment_run import SegmentRuns
+from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
@@ -24,14 +25,12 @@ from aquifer_rpc.request_context import text_metadata
 from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_metadata.domain.metadata_topic import SegmentOwnership
+from aquifer_metadata.servicer.messages import in_pages
 from aquifer_metadata.servicer.partition_summaries import summaries_from_request, summary_to_pb
-from aquifer_metadata.servicer.task_pauses import pages_of_pauses, update_pauses
 
 # In quotes: the class is generic in its stub only.
 Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
-PAGE_SIZE = 500
-"""Entries per listing message, as specified in the .proto file."""
 
 _RUN_BYTES = 1 << 20
 """A fetch plan holds a run, one of its segments again, and aborted transactions."""
@@ -85,7 +84,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.AddRemoteLogSegmentMetadataResponse()
 
     async def UpdateRemoteLogSegmentMetadata(
-        self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: Context
+        self, request: pb.UpdateRemoteLogSegmentMetadataRequest, context: object
     ) -> pb.UpdateRemoteLogSegmentMetadataResponse:
         update = convert.segment_update_from_pb(request.update)
         bounds.UPDATE_REASON.check(len(update.reason))
@@ -96,7 +95,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.UpdateRemoteLogSegmentMetadataResponse()
 
     async def GetRemoteLogSegmentMetadata(
-        self, request: pb.GetRemoteLogSegmentMetadataRequest, context: Context
+        self, request: pb.GetRemoteLogSegmentMetadataRequest, context: object
     ) -> pb.GetRemoteLogSegmentMetadataResponse:
         found = await self._manager.remote_log_segment_metadata(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
@@ -104,7 +103,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.GetRemoteLogSegmentMetadataResponse(metadata=_to_pb(found))
 
     async def GetHighestOffsetForEpoch(
-        self, request: pb.GetHighestOffsetForEpochRequest, context: Context
+        self, request: pb.GetHighestOffsetForEpochRequest, context: object
     ) -> pb.GetHighestOffsetForEpochResponse:
         offset = await self._manager.highest_offset_for_epoch(
             await self._owned(request.topic_id_partition), request.leader_epoch
@@ -112,7 +111,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.GetHighestOffsetForEpochResponse(offset=offset)
 
     async def PutRemotePartitionDeleteMetadata(
-        self, request: pb.PutRemotePartitionDeleteMetadataRequest, context: Context
+        self, request: pb.PutRemotePartitionDeleteMetadataRequest, context: object
     ) -> pb.PutRemotePartitionDeleteMetadataResponse:
         deletion = convert.partition_delete_from_pb(request)
         await self._check_name_unless_stored(deletion.topic_id_partition)
@@ -120,19 +119,15 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.PutRemotePartitionDeleteMetadataResponse()
 
     async def ListPartitionDeletions(
-        self, request: pb.ListPartitionDeletionsRequest, context: Context
+        self, request: pb.ListPartitionDeletionsRequest, context: object
     ) -> AsyncIterator[pb.ListPartitionDeletionsResponse]:
-        page = pb.ListPartitionDeletionsResponse()
-        async for deletion in self._manager.list_partition_deletions():
-            page.partitions.append(convert.partition_deletion_to_pb(deletion))
-            if len(page.partitions) == PAGE_SIZE:
-                yield page
-                page = pb.ListPartitionDeletionsResponse()
-        if page.partitions:
-            yield page
+        async for page in in_pages(self._manager.list_partition_deletions()):
+            yield pb.ListPartitionDeletionsResponse(
+                partitions=map(convert.partition_deletion_to_pb, page)
+            )
 
     async def ListRemoteLogSegments(
-        self, request: pb.ListRemoteLogSegmentsRequest, context: Context
+        self, request: pb.ListRemoteLogSegmentsRequest, context: object
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
         tip, leader_epoch = await self._owned(request.topic_id_partition), _leader_epoch(request)
         segments = (
@@ -140,17 +135,13 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             if leader_epoch is None
             else self._manager.list_remote_log_segments(tip, leader_epoch)
         )
-        page = pb.ListRemoteLogSegmentsResponse()
-        async for segment in segments:
-            page.segments.append(convert.segment_metadata_to_pb(segment))
-            if len(page.segments) == PAGE_SIZE:
-                yield page
-                page = pb.ListRemoteLogSegmentsResponse()
-        if page.segments:
-            yield page
+        async for page in in_pages(segments):
+            yield pb.ListRemoteLogSegmentsResponse(
+                segments=map(convert.segment_metadata_to_pb, page)
+            )
 
     async def GetRemoteLogSize(
-        self, request: pb.GetRemoteLogSizeRequest, context: Context
+        self, request: pb.GetRemoteLogSizeRequest, context: object
     ) -> pb.GetRemoteLogSizeResponse:
         size_bytes = await self._manager.remote_log_size(
             await self._owned(request.topic_id_partition), request.leader_epoch
@@ -158,7 +149,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.GetRemoteLogSizeResponse(size_bytes=size_bytes)
 
     async def GetNextSegmentWithTxnIndex(
-        self, request: pb.GetNextSegmentWithTxnIndexRequest, context: Context
+        self, request: pb.GetNextSegmentWithTxnIndexRequest, context: object
     ) -> pb.GetNextSegmentWithTxnIndexResponse:
         found = await self._manager.next_segment_with_txn_index(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
@@ -166,7 +157,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.GetNextSegmentWithTxnIndexResponse(metadata=_to_pb(found))
 
     async def GetSegmentRun(
-        self, request: pb.GetSegmentRunRequest, context: Context
+        self, request: pb.GetSegmentRunRequest, context: object
     ) -> pb.GetSegmentRunResponse:
         if not isinstance(self._manager, SegmentRuns):
             raise PreconditionError("the metadata backend does not support segment runs")
@@ -184,7 +175,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         )
 
     async def FindSegmentForTimestamp(
-        self, request: pb.FindSegmentForTimestampRequest, context: Context
+        self, request: pb.FindSegmentForTimestampRequest, context: object
     ) -> pb.FindSegmentForTimestampResponse:
         found = await self._manager.find_segment_for_timestamp(
             await self._owned(request.topic_id_partition),
@@ -195,7 +186,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.FindSegmentForTimestampResponse(metadata=_to_pb(found))
 
     async def OnPartitionLeadershipChanges(
-        self, request: pb.OnPartitionLeadershipChangesRequest, context: Context
+        self, request: pb.OnPartitionLeadershipChangesRequest, context: object
     ) -> pb.OnPartitionLeadershipChangesResponse:
         leaders = {
             convert.tip_from_pb(lead.topic_id_partition): lead.leader_epoch
@@ -207,19 +198,19 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.OnPartitionLeadershipChangesResponse()
 
     async def OnStopPartitions(
-        self, request: pb.OnStopPartitionsRequest, context: Context
+        self, request: pb.OnStopPartitionsRequest, context: object
     ) -> pb.OnStopPartitionsResponse:
         await self._manager.on_stop_partitions(
             [convert.tip_from_pb(tip) for tip in request.partitions]
         )
         return pb.OnStopPartitionsResponse()
 
-    async def IsReady(self, request: pb.IsReadyRequest, context: Context) -> pb.IsReadyResponse:
+    async def IsReady(self, request: pb.IsReadyRequest, context: object) -> pb.IsReadyResponse:
         tip = await self._owned(request.topic_id_partition)
         return pb.IsReadyResponse(ready=await self._manager.is_ready(tip))
 
     async def GetEarliestLogOffset(
-        self, request: pb.GetEarliestLogOffsetRequest, context: Context
+        self, request: pb.GetEarliestLogOffsetRequest, context: object
     ) -> pb.GetEarliestLogOffsetResponse:
         tip = await self._owned(request.topic_id_partition)
         if not request.with_leader_epoch:
@@ -231,7 +222,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.GetEarliestLogOffsetResponse(offset=start.offset, leader_epoch=start.leader_epoch)
 
     async def UpdateEarliestLogOffset(
-        self, request: pb.UpdateEarliestLogOffsetRequest, context: Context
+        self, request: pb.UpdateEarliestLogOffsetRequest, context: object
     ) -> pb.UpdateEarliestLogOffsetResponse:
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)
@@ -243,7 +234,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return pb.UpdateEarliestLogOffsetResponse()
 
     async def ListRetentionCandidates(
-        self, request: pb.ListRetentionCandidatesRequest, context: Context
+        self, request: pb.ListRetentionCandidatesRequest, context: object
     ) -> pb.ListRetentionCandidatesResponse:
         plan = await self._manager.list_retention_candidates(
             await self._owned(request.topic_id_partition),
@@ -257,7 +248,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return response
 
     async def SummarizePartitions(
-        self, request: pb.SummarizePartitionsRequest, context: Context
+        self, request: pb.SummarizePartitionsRequest, context: object
     ) -> pb.SummarizePartitionsResponse:
         if not isinstance(self._manager, PartitionSummaries):
             raise PreconditionError("the metadata backend does not support partition summaries")
@@ -272,26 +263,36 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         )
 
     async def UpdateTaskPauses(
-        self, request: pb.UpdateTaskPausesRequest, context: Context
+        self, request: pb.UpdateTaskPausesRequest, context: object
     ) -> pb.UpdateTaskPausesResponse:
-        await update_pauses(self._manager, request)
+        pauses = self._pauses()
+        targets = convert.pause_targets_from_pb(request.partitions, request.topics)
+        if request.resume:
+            await pauses.resume_tasks(targets)
+        else:
+            await pauses.pause_tasks(targets, paused_by=request.paused_by, reason=request.reason)
         return pb.UpdateTaskPausesResponse()
 
     async def ListTaskPauses(
-        self, request: pb.ListTaskPausesRequest, context: Context
+        self, request: pb.ListTaskPausesRequest, context: object
     ) -> AsyncIterator[pb.ListTaskPausesResponse]:
-        async for page in pages_of_pauses(self._manager, PAGE_SIZE):
-            yield page
+        async for page in in_pages(self._pauses().list_task_pauses()):
+            yield pb.ListTaskPausesResponse(pauses=map(convert.task_pause_to_pb, page))
+
+    def _pauses(self) -> TaskPauses:
+        if not isinstance(self._manager, TaskPauses):
+            raise PreconditionError("the metadata backend does not support pauses")
+        return self._manager
 
     async def WatchPartition(
-        self, request: pb.WatchPartitionRequest, context: Context
+        self, request: pb.WatchPartitionRequest, context: object
     ) -> AsyncIterator[pb.WatchPartitionResponse]:
         tip = await self._owned(request.topic_id_partition)
         async for change in self._manager.watch_partition(tip, request.from_version):
             yield convert.partition_change_to_pb(change)
 
     async def GetSegmentHistory(
-        self, request: pb.GetSegmentHistoryRequest, context: Context
+        self, request: pb.GetSegmentHistoryRequest, context: object
     ) -> pb.GetSegmentHistoryResponse:
         segment_id = convert.segment_id_from_pb(request.segment_id)
         await self._check_owned(segment_id.topic_id_partition)

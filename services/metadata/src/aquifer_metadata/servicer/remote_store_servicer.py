@@ -13,7 +13,6 @@ from aquifer_rpc.server.response_size import first_that_fit
 
 from aquifer_metadata.domain.remote_store import RemoteStore, RemoteUsage
 from aquifer_metadata.domain.wal import JournalInspection
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
 
 _SAMPLE_BYTES = 3 << 20
 
@@ -26,7 +25,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         self._journal = journal
 
     async def GetStoreBinding(
-        self, request: pb.GetStoreBindingRequest, context: Context
+        self, request: pb.GetStoreBindingRequest, context: object
     ) -> pb.GetStoreBindingResponse:
         if request.new_location:
             binding, new_id = await self._store.new_store_id(request.new_location)
@@ -37,19 +36,19 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         )
 
     async def DescribeOwner(
-        self, request: pb.DescribeOwnerRequest, context: Context
+        self, request: pb.DescribeOwnerRequest, context: object
     ) -> pb.DescribeOwnerResponse:
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         return pb.DescribeOwnerResponse(**asdict(await self._store.owner(topic_id)))
 
     async def AdmitNewCluster(
-        self, request: pb.AdmitNewClusterRequest, context: Context
+        self, request: pb.AdmitNewClusterRequest, context: object
     ) -> pb.AdmitNewClusterResponse:
         await self._store.admit(request.cluster_id, store_is_used=request.store_is_used)
         return pb.AdmitNewClusterResponse()
 
     async def PutStoreBinding(
-        self, request: pb.PutStoreBindingRequest, context: Context
+        self, request: pb.PutStoreBindingRequest, context: object
     ) -> pb.PutStoreBindingResponse:
         STORE_BINDING.check(max(len(request.binding.store_id), len(request.binding.location)))
         expected = _binding(request.expected) if request.HasField("expected") else None
@@ -59,7 +58,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         return pb.PutStoreBindingResponse()
 
     async def SampleSegments(
-        self, request: pb.SampleSegmentsRequest, context: Context
+        self, request: pb.SampleSegmentsRequest, context: object
     ) -> pb.SampleSegmentsResponse:
         segments = await self._store.sample_segments()
         cluster_id, wal_files = await self._store.sample_wal_files()
@@ -72,7 +71,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
         )
 
     async def ListStalledDeletions(
-        self, request: pb.ListStalledDeletionsRequest, context: Context
+        self, request: pb.ListStalledDeletionsRequest, context: object
     ) -> AsyncIterator[pb.ListStalledDeletionsResponse]:
         async for page in self._store.stalled_deletions(request.min_age_ms):
             yield pb.ListStalledDeletionsResponse(
@@ -80,7 +79,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
             )
 
     async def ListRemotePartitions(
-        self, request: pb.ListRemotePartitionsRequest, context: Context
+        self, request: pb.ListRemotePartitionsRequest, context: object
     ) -> AsyncIterator[pb.ListRemotePartitionsResponse]:
         for tip, has_segments in await self._store.partitions(request.topic):
             yield pb.ListRemotePartitionsResponse(
@@ -88,28 +87,20 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
             )
 
     async def ListRemoteUsage(
-        self, request: pb.ListRemoteUsageRequest, context: Context
+        self, request: pb.ListRemoteUsageRequest, context: object
     ) -> AsyncIterator[pb.ListRemoteUsageResponse]:
         async for page in self._store.usage(request.topic):
             yield pb.ListRemoteUsageResponse(partitions=map(_usage_to_pb, page))
 
 
 def _usage_to_pb(usage: RemoteUsage) -> pb.RemoteUsage:
-    return pb.RemoteUsage(
-        partition=TopicIdPartition(
-            topic_id=str(usage.topic_id), topic=usage.topic, partition=usage.partition
-        ),
-        segments=usage.segments,
-        size_bytes=usage.size_bytes,
-        start_offset=usage.start_offset,
-        end_offset=usage.end_offset,
-        first_size_bytes=usage.first_size_bytes,
-        first_end_offset=usage.first_end_offset,
-        first_timestamp_ms=usage.first_timestamp_ms,
-        unmerged_segments=usage.unmerged_segments,
-        uncompacted_bytes=usage.uncompacted_bytes,
-        replaced_bytes=usage.replaced_bytes,
+    fields = usage._asdict()
+    partition = TopicIdPartition(
+        topic_id=str(fields.pop("topic_id")),
+        topic=fields.pop("topic"),
+        partition=fields.pop("partition"),
     )
+    return pb.RemoteUsage(partition=partition, **fields)
 
 
 def _binding(message: pb.StoreBinding) -> StoreBinding:

@@ -9,8 +9,6 @@ from aquifer_core.capabilities.segment_replacement import SegmentReplacement
 from aquifer_rpc import convert
 from aquifer_rpc.convert.replacement import replacement_from_pb
 
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
-
 _MAX_KEEP_MS = 365 * 24 * 3_600_000
 
 
@@ -21,7 +19,7 @@ class SegmentReplacementServicer(SegmentReplacementServiceServicer):
         self._replacements = replacements
 
     async def GetReplacementObstacle(
-        self, request: pb.GetReplacementObstacleRequest, context: Context
+        self, request: pb.GetReplacementObstacleRequest, context: object
     ) -> pb.GetReplacementObstacleResponse:
         obstacle = await self._replacements.replacement_obstacle(
             convert.tip_from_pb(request.topic_id_partition), compacts=request.compacts
@@ -29,7 +27,7 @@ class SegmentReplacementServicer(SegmentReplacementServiceServicer):
         return pb.GetReplacementObstacleResponse(obstacle=obstacle)
 
     async def BeginReplacement(
-        self, request: pb.BeginReplacementRequest, context: Context
+        self, request: pb.BeginReplacementRequest, context: object
     ) -> pb.BeginReplacementResponse:
         replacement = replacement_from_pb(request.replacement)
         bounds.check_topic_names(replacement.output.topic_id_partition.topic)
@@ -38,7 +36,7 @@ class SegmentReplacementServicer(SegmentReplacementServiceServicer):
         return pb.BeginReplacementResponse(generation=generation)
 
     async def CommitReplacement(
-        self, request: pb.CommitReplacementRequest, context: Context
+        self, request: pb.CommitReplacementRequest, context: object
     ) -> pb.CommitReplacementResponse:
         replacement = replacement_from_pb(request.replacement)
         bounds.check_topic_names(replacement.output.topic_id_partition.topic)

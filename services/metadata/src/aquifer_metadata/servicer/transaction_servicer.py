@@ -3,15 +3,14 @@
 from collections.abc import AsyncIterator
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import GroupCoordinator, TopicPartition
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import TopicPartition
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
-from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_rpc.convert.cluster import group_offset_from_pb
 from aquifer_rpc.convert.transaction import producer_from_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import pages
 
-from aquifer_metadata.servicer.remote_log_metadata_servicer import Context
+from aquifer_metadata.servicer.messages import coordination_of
 
 
 class TransactionServicer(TransactionServiceServicer):
@@ -21,54 +20,54 @@ class TransactionServicer(TransactionServiceServicer):
         self._log = log
 
     async def AcquireTransaction(
-        self, request: pb.AcquireTransactionRequest, context: Context
+        self, request: pb.AcquireTransactionRequest, context: object
     ) -> pb.AcquireTransactionResponse:
         found = await self._log.acquire(
-            request.transactional_id, _coordination(request.coordinator)
+            request.transactional_id, coordination_of(request.coordinator)
         )
         return pb.AcquireTransactionResponse(
             transaction=transaction_to_pb(found) if found else None
         )
 
     async def GetTransaction(
-        self, request: pb.GetTransactionRequest, context: Context
+        self, request: pb.GetTransactionRequest, context: object
     ) -> pb.GetTransactionResponse:
         found = await self._log.get(request.transactional_id)
         return pb.GetTransactionResponse(transaction=transaction_to_pb(found) if found else None)
 
     async def PutTransaction(
-        self, request: pb.PutTransactionRequest, context: Context
+        self, request: pb.PutTransactionRequest, context: object
     ) -> pb.PutTransactionResponse:
         version = await self._log.put(transaction_from_pb(request.transaction))
         return pb.PutTransactionResponse(version=version)
 
     async def ListTransactions(
-        self, request: pb.ListTransactionsRequest, context: Context
+        self, request: pb.ListTransactionsRequest, context: object
     ) -> AsyncIterator[pb.ListTransactionsResponse]:
         async for found in self._log.scan(unfinished_only=request.unfinished_only):
             for page in pages(map(transaction_to_pb, found)):
                 yield pb.ListTransactionsResponse(transactions=page)
 
     async def ExpireTransactions(
-        self, request: pb.ExpireTransactionsRequest, context: Context
+        self, request: pb.ExpireTransactionsRequest, context: object
     ) -> pb.ExpireTransactionsResponse:
         await self._log.expire(request.updated_before_ms)
         return pb.ExpireTransactionsResponse()
 
     async def StageOffsets(
-        self, request: pb.StageOffsetsRequest, context: Context
+        self, request: pb.StageOffsetsRequest, context: object
     ) -> pb.StageOffsetsResponse:
         staged = await self._log.stage_offsets(
             request.transactional_id,
             producer_from_pb(request.producer),
             request.group_id,
             [group_offset_from_pb(offset) for offset in request.offsets],
-            _coordination(request.coordinator),
+            coordination_of(request.coordinator),
         )
         return pb.StageOffsetsResponse(staged=staged)
 
     async def ListPendingOffsets(
-        self, request: pb.ListPendingOffsetsRequest, context: Context
+        self, request: pb.ListPendingOffsetsRequest, context: object
     ) -> pb.ListPendingOffsetsResponse:
         pending = sorted(await self._log.pending_offsets(request.group_id))
         if request.HasField("after"):
@@ -77,11 +76,3 @@ class TransactionServicer(TransactionServiceServicer):
         partitions = [TopicPartition(topic=topic, partition=index) for topic, index in pending]
         page = next(pages(partitions[: request.page_size])) if request.page_size > 0 else partitions
         return pb.ListPendingOffsetsResponse(partitions=page, has_more=len(page) < len(partitions))
-
-
-def _coordination(message: GroupCoordinator) -> Coordination:
-    return Coordination(
-        broker_id=message.broker_id,
-        broker_epoch=message.broker_epoch,
-        cluster_version=message.cluster_version,
-    )

@@ -41,7 +41,7 @@ _MIGRATION_LOCK = 4_919_405_001
 """Key of the advisory lock that lets one replica migrate while the others wait."""
 _LOCK_POLL_S: Final = 0.1
 
-_GAVE_WAY = frozenset({"55P03", "40P01"})
+_LOCK_FAILURES = frozenset({"55P03", "40P01"})
 """lock_not_available, deadlock_detected."""
 
 # Oldest blockers first, in this database only. An index build waits for all older snapshots, whatever tables
@@ -101,7 +101,7 @@ async def migrate(
         async with engine.connect() as connection, _migration_lock(connection, lock_wait_s):
             await connection.run_sync(_refuse_newer)
             await connection.rollback()
-            await _run_giving_way(connection, revision, index_wait_s)
+            await _run_with_lock_timeout(connection, revision, index_wait_s)
     except DBAPIError as error:
         message = f"cannot migrate the database schema: {describe(error.orig)}"
         if isinstance(error, OperationalError):
@@ -198,7 +198,9 @@ async def _acquire(connection: AsyncConnection, function: str, wait_s: float) ->
         await asyncio.sleep(_LOCK_POLL_S)
 
 
-async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait_s: float) -> None:
+async def _run_with_lock_timeout(
+    connection: AsyncConnection, revision: str, index_wait_s: float
+) -> None:
     try:
         await connection.run_sync(_run, revision, index_wait_s)
         await connection.commit()
@@ -209,9 +211,9 @@ async def _run_giving_way(connection: AsyncConnection, revision: str, index_wait
                 f"the database connection broke while the schema was migrated: {describe(getattr(cause, 'orig', cause))}; run it again to resume",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from cause
-        if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _GAVE_WAY:
+        if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _LOCK_FAILURES:
             raise
-        raise await _gave_way(connection) from error
+        raise await _lock_timeout_error(connection) from error
 
 
 def _first_cause(error: BaseException) -> BaseException:
@@ -220,7 +222,7 @@ def _first_cause(error: BaseException) -> BaseException:
     return context if isinstance(error, PendingRollbackError) and context else error
 
 
-async def _gave_way(connection: AsyncConnection) -> PreconditionError:
+async def _lock_timeout_error(connection: AsyncConnection) -> PreconditionError:
     await connection.rollback()
     found = await connection.run_sync(_current_revision)
     holders = await _oldest_holders(connection)

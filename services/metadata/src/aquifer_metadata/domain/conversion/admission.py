@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE, is_converting_compacted
 
-from aquifer_metadata.domain.conversion.ports import Situation
+from aquifer_metadata.domain.conversion.ports import ConversionStatus
 
 
 def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
@@ -25,7 +25,7 @@ def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
         raise refusal(DISKLESS_MODE, "coordinator", problem)
 
 
-def check_copies_redundant(now: Situation, tiered: Container[int]) -> None:
+def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> None:
     """Raises `InvalidConfigurationError` unless the segments of a compacted topic, which a cancellation deletes, are only copies.
 
     Args:

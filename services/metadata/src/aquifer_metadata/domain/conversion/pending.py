@@ -12,8 +12,8 @@ from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_metadata.domain.conversion.admission import broker_problem
-from aquifer_metadata.domain.conversion.phases import rest_ms
-from aquifer_metadata.domain.conversion.ports import Situation
+from aquifer_metadata.domain.conversion.phases import retry_delay_ms
+from aquifer_metadata.domain.conversion.ports import ConversionStatus
 
 _STUCK_MS: Final = 300_000
 # The last three of these had the longest time limit.
@@ -27,7 +27,7 @@ _FAILURES: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pending:
+class PendingStep:
     """Something to wait for, in one partition or (None) in all.
 
     Attributes:
@@ -42,7 +42,7 @@ class Pending:
     is_stuck: bool = False
 
 
-def pending(now: Situation) -> list[Pending]:
+def pending(now: ConversionStatus) -> list[PendingStep]:
     """What concerns the whole topic, then the partitions."""
     steps = list(_of_topic(now))
     if now.conversion.phase in (Phase.TIERING, Phase.SEALED):
@@ -50,7 +50,7 @@ def pending(now: Situation) -> list[Pending]:
     return steps
 
 
-def finding(now: Situation) -> Finding | None:
+def finding(now: ConversionStatus) -> Finding | None:
     """None while it makes progress."""
     name, stuck = now.topic.name, [waiting for waiting in pending(now) if waiting.is_stuck]
     if not stuck:
@@ -70,31 +70,33 @@ def finding(now: Situation) -> Finding | None:
     )
 
 
-def _of_topic(now: Situation) -> Iterator[Pending]:
+def _of_topic(now: ConversionStatus) -> Iterator[PendingStep]:
     conversion = now.conversion
     for_ms = now.elapsed_ms if conversion.since_ms else 0
     if now.is_recovering:
-        yield Pending(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
+        yield PendingStep(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
     if now.awaits_confirmation:
         text = "its expiration is paused, as after a rebuild; it begins after `aquifer metadata confirm --apply`, and cannot be undone"
-        yield Pending(reason="confirmation", text=text, for_ms=for_ms, is_stuck=True)
+        yield PendingStep(reason="confirmation", text=text, for_ms=for_ms, is_stuck=True)
     if problem := broker_problem(now.topic, now.brokers):
-        yield Pending(reason="brokers", text=problem, for_ms=for_ms, is_stuck=True)
+        yield PendingStep(reason="brokers", text=problem, for_ms=for_ms, is_stuck=True)
     if not now.has_coordinator:
         text = "no batch coordinator serves the journal; start one"
-        yield Pending(reason="coordinator", text=text, for_ms=for_ms, is_stuck=True)
+        yield PendingStep(reason="coordinator", text=text, for_ms=for_ms, is_stuck=True)
     if now.transactions:
         text = f"open transactions must end first: {now.transactions}; new ones wait"
-        yield Pending(reason=Wait.TRANSACTIONS, text=text, for_ms=for_ms)
+        yield PendingStep(reason=Wait.TRANSACTIONS, text=text, for_ms=for_ms)
     if cause := _FAILURES.get(conversion.failed_in):
         text = f"attempt {conversion.failures} was given up, because {cause}"
         if conversion.phase is Phase.WAITING:
-            text += f"; the next begins in {as_duration(max(0, rest_ms(conversion) - for_ms))}"
+            text += (
+                f"; the next begins in {as_duration(max(0, retry_delay_ms(conversion) - for_ms))}"
+            )
         is_stuck = conversion.failures >= _STUCK_FAILURES
-        yield Pending(reason="retry", text=text, for_ms=for_ms, is_stuck=is_stuck)
+        yield PendingStep(reason="retry", text=text, for_ms=for_ms, is_stuck=is_stuck)
 
 
-def _of_partition(now: Situation, partition: PartitionInfo) -> Pending | None:
+def _of_partition(now: ConversionStatus, partition: PartitionInfo) -> PendingStep | None:
     if (report := now.report_of(partition)) is None:
         reason, for_ms = "leader", now.elapsed_ms
         text = f"its leader, broker {partition.leader}, has not reported yet"
@@ -117,7 +119,7 @@ def _of_partition(now: Situation, partition: PartitionInfo) -> Pending | None:
             text = "its leader cannot store the hand-over in the bucket; check that the storage service can write, and is of this release"
     else:
         return None
-    return Pending(
+    return PendingStep(
         partition=partition.partition,
         reason=reason,
         text=text,

@@ -9,7 +9,7 @@ from typing import Final
 from aquifer_core.config.conversion import Conversion, Phase
 
 from aquifer_metadata.domain.conversion.admission import broker_problem
-from aquifer_metadata.domain.conversion.ports import Situation
+from aquifer_metadata.domain.conversion.ports import ConversionStatus
 
 _FIRST_LIMIT_MS: Final = 5_000
 # Below the minute after which Java's transactional calls time out.
@@ -24,12 +24,12 @@ def limit_ms(conversion: Conversion) -> int:
     return _doubled(conversion, _MAX_LIMIT_MS)
 
 
-def rest_ms(conversion: Conversion) -> int:
+def retry_delay_ms(conversion: Conversion) -> int:
     """The time between an attempt that was given up and the next."""
     return _doubled(conversion, _MAX_REST_MS)
 
 
-def next_phase(now: Situation) -> Conversion | None:
+def next_phase(now: ConversionStatus) -> Conversion | None:
     """The state that is due, which may be the present one; None if the topic is to become coordinated."""
     conversion, phase = now.conversion, now.conversion.phase
     if now.is_recovering or now.awaits_confirmation:
@@ -48,21 +48,21 @@ def next_phase(now: Situation) -> Conversion | None:
     return replace(conversion, phase=phases[phases.index(phase) + 1], since_ms=now.now_ms)
 
 
-def _is_done(now: Situation) -> bool:
+def _is_done(now: ConversionStatus) -> bool:
     if now.conversion.phase is Phase.WAITING:
-        return now.elapsed_ms >= rest_ms(now.conversion)
+        return now.elapsed_ms >= retry_delay_ms(now.conversion)
     if now.conversion.phase is Phase.DRAINING:
         return not now.transactions and now.elapsed_ms >= _MIN_DRAIN_MS
     reports = map(now.report_of, now.topic.partitions)
     return all(report is not None and not report.waits_for for report in reports)
 
 
-def _failed(now: Situation, phase: Phase) -> Conversion:
+def _failed(now: ConversionStatus, phase: Phase) -> Conversion:
     before = now.conversion
     return Conversion(
         phase=phase, failures=before.failures + 1, failed_in=before.phase, since_ms=now.now_ms
     )
 
 
-def _doubled(conversion: Conversion, most_ms: int) -> int:
-    return min(_FIRST_LIMIT_MS << min(conversion.failures, 16), most_ms)
+def _doubled(conversion: Conversion, max_ms: int) -> int:
+    return min(_FIRST_LIMIT_MS << min(conversion.failures, 16), max_ms)

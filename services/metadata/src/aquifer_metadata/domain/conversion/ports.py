@@ -32,7 +32,7 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Situation:
+class ConversionStatus:
     """One topic's conversion and all that it depends on, at one moment.
 
     Attributes:
@@ -88,5 +88,5 @@ class ConversionStore(Protocol):
     ) -> None:
         """Records those that are current. `logs` has the sealed partitions that are done. Idempotent."""
 
-    async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[Situation]:
+    async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[ConversionStatus]:
         """Of one topic or of all, by name."""

@@ -12,7 +12,7 @@ from aquifer_core.cluster_metadata.read_replica import (
 from aquifer_core.ids import KafkaUuid
 
 
-class ReplicaState(NamedTuple):
+class ReadReplicaState(NamedTuple):
     """The fields of `DescribeReadReplicaResponse`, with the report encoded."""
 
     source_cluster_id: str = ""
@@ -20,24 +20,21 @@ class ReplicaState(NamedTuple):
     age_ms: int = 0
 
 
-class ReplicaSource(Protocol):
+class ReadReplicaSource(Protocol):
     """The database of a source."""
 
     async def topics(self, cluster_id: str) -> SourceTopics:
         """See `ListSourceTopics`."""
-        ...
 
     async def ranges(self, partitions: Sequence[tuple[KafkaUuid, int]]) -> list[SourceRange]:
         """See `DescribeSourceRanges`."""
-        ...
 
 
-class ReplicaStore(Protocol):
+class ReadReplicaStore(Protocol):
     """The database of a replica."""
 
     async def bind(self, source_cluster_id: str) -> None:
         """See `BindReadReplica`."""
-        ...
 
     async def alter(
         self,
@@ -47,12 +44,9 @@ class ReplicaStore(Protocol):
         floors: Sequence[EpochFloor],
     ) -> int:
         """See `AlterReplicaTopics`; returns the cluster version."""
-        ...
 
     async def report(self, report: bytes) -> None:
         """Replaces the report."""
-        ...
 
-    async def state(self) -> ReplicaState:
+    async def state(self) -> ReadReplicaState:
         """Empty if the cluster is no read replica."""
-        ...

@@ -36,24 +36,26 @@ def served_range(
         leader_epochs: Start offsets of recent epochs, which need not be tiered yet.
         is_lineage: They are consecutive epochs of the leader's log, so that one between them was given up.
     """
-    for partition in tiered:
-        epoch = partition.leader_epoch
+    for entry in tiered:
+        epoch = entry.leader_epoch
         later = [(offset, number) for number, offset in leader_epochs.items() if number > epoch]
         if later and is_lineage and epoch not in leader_epochs and epoch > min(leader_epochs):
             continue
-        end, next_epoch = partition.highest_offset + 1, -1
+        end, next_epoch = entry.highest_offset + 1, -1
         if later and min(later)[0] < end:
             end, next_epoch = min(later)
-        if partition.first_offset is None:
+        if entry.first_offset is None:
             start_offset = max(start_offset, end)
-        elif partition.first_offset >= end:
+        elif entry.first_offset >= end:
             continue
         if end < start_offset:
             end, next_epoch = start_offset, -1
-        timestamp_ms = -1 if partition.max_timestamp_ms is None else partition.max_timestamp_ms
+        timestamp_ms = -1 if entry.max_timestamp_ms is None else entry.max_timestamp_ms
         return SourceRange(start_offset, end, epoch, next_epoch, timestamp_ms)
     # Anything that is tiered was given up.
-    end, next_epoch = min(((o, e) for e, o in leader_epochs.items()), default=(start_offset, -1))
+    end, next_epoch = min(
+        ((offset, epoch) for epoch, offset in leader_epochs.items()), default=(start_offset, -1)
+    )
     if not tiered or end > start_offset:
         return SourceRange(start_offset, start_offset)
     return SourceRange(start_offset, start_offset, next_epoch=next_epoch)

@@ -128,20 +128,15 @@ class RecoveryStore(Protocol):
 
     async def status(self) -> RecoveryStatus:
         """Returns the state of recovery."""
-        ...
 
     async def export(self, cluster_id: str, stored_sequence: int) -> Export:
         """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
-        ...
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         """Restores the cluster and starts waiting for the brokers' reports."""
-        ...
 
     async def restore_journal(self, part: JournalPart) -> None:
         """Stores a part of the rebuilt journal."""
-        ...
 
     async def report(self, report: LogReport) -> ReportResult:
         """Checks a starting broker's logs. The last expected report completes a recovery."""
-        ...

@@ -205,7 +205,7 @@ class SqlBrokerStore:
             or_(broker.c.lease_expires_at < func.now(), broker.c.lease_expires_at > too_late),
         )
         # A broker may have the id 0.
-        if await self._database.read(lambda connection: connection.scalar(overdue)) is None:
+        if await self._database.scalar(overdue) is None:
             return ()
 
         async def work(connection: AsyncConnection) -> Sequence[int]:

@@ -7,6 +7,7 @@ from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.cluster_metadata.topology import ConfigChange
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.sizes import check_config_sizes
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, UNCLEAN_ELECTION, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
@@ -32,12 +33,7 @@ from aquifer_metadata.adapters.postgres.tables import broker, broker_config, top
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
-from aquifer_metadata.domain.topic_config import (
-    REMOTE_STORAGE_ENABLE,
-    UNCLEAN_ELECTION,
-    apply_changes,
-    is_true,
-)
+from aquifer_metadata.domain.topic_config import apply_changes
 
 
 class _Origin(TypedDict):
@@ -147,7 +143,8 @@ class SqlConfigStore:
         query = select(broker.c.topic_defaults).where(
             cast(broker.c.broker_id, Text) == resource.name
         )
-        return await self._database.read(lambda connection: connection.scalar(query))
+        defaults: Mapping[str, str] | None = await self._database.scalar(query)
+        return defaults
 
 
 async def _read(connection: AsyncConnection, resource: ConfigResource) -> Mapping[str, str]:

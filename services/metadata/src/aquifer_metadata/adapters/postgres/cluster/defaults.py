@@ -15,7 +15,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import broker, cluster, topic
-from aquifer_metadata.domain.agreement import Occasion, agree, edited_keys, values_of
+from aquifer_metadata.domain.agreement import Trigger, agree, edited_keys, values_of
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 CHANGE_AFTER: Final = timedelta(seconds=30)
@@ -47,7 +47,7 @@ async def compare_defaults(
     state = (await connection.execute(_STATE)).one()
     current = {default["key"]: ClusterDefault(**default) for default in state.defaults}
     brokers = await load_broker_defaults(connection)
-    occasion = Occasion(
+    trigger = Trigger(
         edited=() if before is None else edited_keys(before, brokers),
         is_awaited=state.has_waited is not None,
         has_waited=bool(state.has_waited),
@@ -62,8 +62,8 @@ async def compare_defaults(
             key,
             current.get(key),
             brokers,
-            occasion,
-            is_relied_on=any(relies_on(key, config, current.values()) for config in configs),
+            trigger,
+            is_relied_on=any(relies_on(key, explicit, current.values()) for explicit in configs),
         )
         for key in DELETING_KEYS
     )
@@ -80,6 +80,6 @@ async def change_due_defaults(database: Database, signal: ChangeSignal) -> None:
         changes = await change_log.begin(connection)
         await changes.finish(force=await compare_defaults(changes))
 
-    if await database.read(lambda connection: connection.scalar(_IS_DUE)):
+    if await database.scalar(_IS_DUE):
         await database.write(work)
         signal.changed(CLUSTER)

@@ -41,19 +41,13 @@ class SqlGroupStateStore:
         if after:
             query = query.where(group_id > after)
 
-        async def work(connection: AsyncConnection) -> list[str]:
-            return list(await connection.scalars(query))
-
-        return await self._database.read(work)
+        return [row.group_id for row in await self._database.rows(query)]
 
     async def get(self, group_id: str) -> StoredGroup:
         query = select(group_state).where(group_state.c.group_id == group_id)
 
-        async def work(connection: AsyncConnection) -> StoredGroup:
-            row = (await connection.execute(query)).one_or_none()
-            return StoredGroup(row.version, row.document) if row else StoredGroup()
-
-        return await self._database.read(work)
+        rows = await self._database.rows(query)
+        return StoredGroup(rows[0].version, rows[0].document) if rows else StoredGroup()
 
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
@@ -90,10 +84,7 @@ class SqlGroupStateStore:
         if after is not None:
             query = query.where(tuple_(*key) > (UUID(bytes=after.topic_id.raw), after.partition))
 
-        async def work(connection: AsyncConnection) -> list[ShareState]:
-            return [_state(row) for row in await connection.execute(query)]
-
-        return await self._database.read(work)
+        return [_state(row) for row in await self._database.rows(query)]
 
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination

@@ -53,11 +53,7 @@ class SqlGroupStore:
             return
         statement = insert(group_offset)
         statement = statement.on_conflict_do_update(
-            index_elements=[
-                group_offset.c.group_id,
-                group_offset.c.topic,
-                group_offset.c.partition,
-            ],
+            index_elements=group_offset.primary_key,
             set_={
                 name: statement.excluded[name]
                 for name in (*_VALUES, "topic_id", "retained_from_ms")
@@ -99,20 +95,17 @@ class SqlGroupStore:
             query = query.where(tuple_(*key) > (after.topic, after.partition))
         query = query.order_by(*key).limit(limit)
 
-        async def work(connection: AsyncConnection) -> Sequence[GroupOffset]:
-            return [
-                without_lost_records(
-                    GroupOffset(
-                        topic=row.topic,
-                        partition=row.partition,
-                        **{name: row._mapping[name] for name in _VALUES},
-                    ),
-                    row.resumed_at or (),
-                )
-                for row in await connection.execute(query)
-            ]
-
-        return await self._database.read(work)
+        return [
+            without_lost_records(
+                GroupOffset(
+                    topic=row.topic,
+                    partition=row.partition,
+                    **{name: row._mapping[name] for name in _VALUES},
+                ),
+                row.resumed_at or (),
+            )
+            for row in await self._database.rows(query)
+        ]
 
     async def delete(
         self,
@@ -139,10 +132,7 @@ class SqlGroupStore:
     ) -> Sequence[DueOffsets]:
         query = offset_expiry.due_query(expiry_time_ms, retention_ms, after).limit(limit)
 
-        async def work(connection: AsyncConnection) -> Sequence[DueOffsets]:
-            return [DueOffsets(**row._asdict()) for row in await connection.execute(query)]
-
-        return await self._database.read(work)
+        return [DueOffsets(**row._asdict()) for row in await self._database.rows(query)]
 
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None = None
@@ -161,10 +151,7 @@ class SqlGroupStore:
         if after:
             query = query.where(group_id > after)
 
-        async def work(connection: AsyncConnection) -> Sequence[str]:
-            return (await connection.scalars(query)).all()
-
-        return await self._database.read(work)
+        return [row.group_id for row in await self._database.rows(query)]
 
 
 def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:

@@ -26,11 +26,11 @@ class PartitionHealth:
     def __init__(self, database: Database, meter: Meter | None = None) -> None:
         self._database = database
         meter = meter or get_meter("aquifer_metadata")
-        self._gauges = [meter.create_gauge(**count.arguments) for count in _COUNTS]
+        self._gauges = [meter.create_gauge(**metric.arguments) for metric in _COUNTS]
 
     async def record(self) -> None:
         """Updates the gauges."""
         query = select(*_COUNTS.values()).select_from(topic_partition)
-        result = await self._database.read(lambda connection: connection.execute(query))
-        for gauge, count in zip(self._gauges, result.one(), strict=True):
+        [counts] = await self._database.rows(query)
+        for gauge, count in zip(self._gauges, counts, strict=True):
             gauge.set(count)

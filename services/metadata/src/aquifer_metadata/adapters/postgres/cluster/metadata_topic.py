@@ -34,7 +34,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_topics,
     to_uuid,
 )
-from aquifer_metadata.adapters.postgres.cluster.topics import insert_topic
+from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log import references, write_statements
@@ -138,10 +138,8 @@ class SqlMetadataTopicStore:
     ) -> tuple[RemotePartitionDeleteState | None, int]:
         columns = remote_log_partition.c
         query = select(columns.delete_state, columns.version).filter_by(**partition_key(tip).values)
-        row = (
-            await self._database.read(lambda connection: connection.execute(query))
-        ).one_or_none()
-        state, version = row or (None, 0)
+        rows = await self._database.rows(query)
+        state, version = rows[0] if rows else (None, 0)
         return None if state is None else RemotePartitionDeleteState(state), version
 
     async def partitions(self) -> list[tuple[TopicIdPartition, int, int]]:
@@ -151,7 +149,7 @@ class SqlMetadataTopicStore:
                 row.version,
                 row.highest_leader_epoch,
             )
-            for row in await self._database.read(lambda connection: connection.execute(_PARTITIONS))
+            for row in await self._database.rows(_PARTITIONS)
         ]
 
     async def replace(
@@ -195,12 +193,10 @@ class SqlMetadataTopicStore:
             changes.connection, replace(new, replication_factor=max(1, factor))
         )
         configs = initial_configs(state, new.replication_factor)
-        await insert_topic(
-            changes,
-            TopicInfo(
-                topic_id=KafkaUuid.random(), name=new.name, partitions=partitions, configs=configs
-            ),
+        created = TopicInfo(
+            topic_id=KafkaUuid.random(), name=new.name, partitions=partitions, configs=configs
         )
+        await insert_topics(changes, [created])
         await changes.finish()
 
     async def _change(self, work: Work[None]) -> None:

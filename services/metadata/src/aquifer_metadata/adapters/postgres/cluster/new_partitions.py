@@ -65,9 +65,9 @@ class PartitionFactory:
         Raises:
             InvalidRequestError: the request creates too many partitions (INVALID_PARTITIONS).
         """
-        most = self._defaults.max_partitions
-        total = sum(after - before for before, after in growths if before < after <= most)
-        new_partitions_bound(most).check(total)
+        limit = self._defaults.max_partitions
+        total = sum(after - before for before, after in growths if before < after <= limit)
+        new_partitions_bound(limit).check(total)
 
     async def default_counts(self, connection: AsyncConnection) -> Mapping[str, DefaultCount]:
         """See `new_topics.default_counts`."""
@@ -158,7 +158,7 @@ class PartitionFactory:
                 assignments,
                 first_partition=first,
                 known=frozenset(broker.broker_id for broker in await self.brokers(connection)),
-                most=None if has_homes else self._defaults.max_replication_factor,
+                max_replicas=None if has_homes else self._defaults.max_replication_factor,
             )
         elif has_homes:
             placement.check_unused_factor(factor)
@@ -230,9 +230,9 @@ class PartitionFactory:
             self._brokers = await load_brokers(connection)
         return self._brokers
 
-    def _out_of_range(self, count: int, least: int) -> str:
-        most = self._defaults.max_partitions
-        return f"{count} is not between {least} and {most} (max_partitions_per_topic)"
+    def _out_of_range(self, count: int, minimum: int) -> str:
+        limit = self._defaults.max_partitions
+        return f"{count} is not between {minimum} and {limit} (max_partitions_per_topic)"
 
     @staticmethod
     def _partitions_refused(name: str, problem: str) -> InvalidRequestError:

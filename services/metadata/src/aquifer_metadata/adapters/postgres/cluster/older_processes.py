@@ -26,9 +26,7 @@ LIMIT 1
 
 async def record_older_processes(database: Database, callers: Collection[str]) -> None:
     """Notes that they are running now."""
-    await database.write(
-        lambda connection: connection.execute(_RECORD, {"callers": sorted(callers)})
-    )
+    await database.execute(_RECORD, {"callers": sorted(callers)})
 
 
 async def older_process(connection: AsyncConnection) -> str | None:

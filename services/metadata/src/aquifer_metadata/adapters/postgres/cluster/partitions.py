@@ -58,7 +58,6 @@ class Transition(Protocol):
         self, partition: PartitionInfo, *, live: Mapping[int, int], unclean: bool
     ) -> PartitionInfo:
         """The next state."""
-        ...
 
 
 async def apply_transition(
@@ -227,7 +226,7 @@ class SqlPartitionStore:
         *,
         per_partition: bool = False,
     ) -> tuple[list[PartitionResult], int]:
-        most = self._max_replication_factor
+        max_replicas = self._max_replication_factor
         target_of = dict(targets)
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
@@ -241,9 +240,11 @@ class SqlPartitionStore:
                     return homes.reassigned(stored.state, target)
                 if per_partition and not target:
                     return leadership.reassignment_cancelled(stored.state, live)
-                placement.check_replica_count(len(target), most)
+                placement.check_replica_count(len(target), max_replicas)
                 placement.check_replicas(name.partition, target, known)
-                placement.check_can_replicate({*target, *stored.state.replicas}, brokers, most)
+                placement.check_can_replicate(
+                    {*target, *stored.state.replicas}, brokers, max_replicas
+                )
                 return leadership.reassigned(stored.state, target, live)
 
             found = await _by_name(changes.connection, list(target_of))

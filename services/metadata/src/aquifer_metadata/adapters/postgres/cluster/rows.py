@@ -23,8 +23,10 @@ from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     DISKLESS_USED,
+    UNCLEAN_ELECTION,
     diskless_mode,
     is_coordinated,
+    is_true,
     may_have_placeholders,
 )
 from aquifer_core.ids import KafkaUuid
@@ -55,7 +57,6 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic_partition,
 )
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
-from aquifer_metadata.domain.topic_config import UNCLEAN_ELECTION, is_true
 
 PartitionKey = tuple[uuid.UUID, int]
 

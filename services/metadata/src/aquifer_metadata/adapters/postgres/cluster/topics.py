@@ -19,7 +19,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicResult,
 )
 from aquifer_core.config.declared import configs_to_store
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import (
     AlreadyExistsError,
     AquiferError,
@@ -76,7 +76,6 @@ from aquifer_metadata.adapters.postgres.tables import (
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
-from aquifer_metadata.domain.topic_config import REMOTE_STORAGE_ENABLE
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
 from aquifer_metadata.domain.trash import TrashPolicy
 
@@ -322,7 +321,11 @@ class SqlTopicStore:
         by_default = await connection.scalar(select(cluster.c.trash_by_default))
         if not (grace_ms := self._trash.cluster_grace_ms(by_default=bool(by_default))):
             return set()
-        final = {name for name in names if self._trash.has_opted_out(names[name], configs[name])}
+        final = {
+            topic_id
+            for topic_id, name in names.items()
+            if self._trash.has_opted_out(name, configs[topic_id])
+        }
         await deleted_topics.keep(
             connection, names.keys() - final, now_ms=self._clock.now_ms(), grace_ms=grace_ms
         )
@@ -512,11 +515,6 @@ async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInf
         ],
     )
     changes.topic_ids.update(by_id)
-
-
-async def insert_topic(changes: ClusterTransaction, made: TopicInfo) -> None:
-    """Stores a validated topic."""
-    await insert_topics(changes, [made])
 
 
 def _no_topic(name: str) -> RemoteResourceNotFoundError:

@@ -15,18 +15,7 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import (
-    BigInteger,
-    Executable,
-    Row,
-    bindparam,
-    cast,
-    delete,
-    func,
-    select,
-    text,
-    update,
-)
+from sqlalchemy import BigInteger, Row, bindparam, cast, delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -105,7 +94,7 @@ class SqlTransactionLog:
         return await self._database.write(work)
 
     async def get(self, transactional_id: str) -> Transaction | None:
-        rows = await self._read(
+        rows = await self._database.rows(
             select(transaction_log).where(_COLUMNS.transactional_id == transactional_id)
         )
         return transaction_from_row(rows[0]) if rows else None
@@ -143,7 +132,7 @@ class SqlTransactionLog:
         if unfinished_only:
             query = query.where(_IS_UNFINISHED)
         after = ""
-        while rows := await self._read(query.where(_COLUMNS.transactional_id > after)):
+        while rows := await self._database.rows(query.where(_COLUMNS.transactional_id > after)):
             yield [transaction_from_row(row) for row in rows]
             after = rows[-1].transactional_id
 
@@ -156,10 +145,7 @@ class SqlTransactionLog:
         )
         statement = delete(transaction_log).where(_COLUMNS.transactional_id.in_(idle))
 
-        async def work(connection: AsyncConnection) -> int:
-            return (await connection.execute(statement)).rowcount
-
-        while await self._database.write(work) >= _EXPIRY_BATCH:
+        while await self._database.execute(statement) >= _EXPIRY_BATCH:
             pass
 
     async def stage_offsets(
@@ -203,13 +189,7 @@ class SqlTransactionLog:
         query = select(topic.c.name, pending.partition).where(
             pending.group_id == group_id, pending.topic_id == topic.c.topic_id
         )
-        return {(row.name, row.partition) for row in await self._read(query)}
-
-    async def _read(self, query: Executable) -> Sequence[Row[Any]]:
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(query)).all()
-
-        return await self._database.read(work)
+        return {(row.name, row.partition) for row in await self._database.rows(query)}
 
 
 def transaction_values(transaction: Transaction) -> dict[str, Any]:

@@ -3,11 +3,12 @@
 from typing import Any
 
 from aquifer_core.cluster_metadata.topology import TopicPartition, TransactionState
-from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteStorageUnavailableError
+from aquifer_core.errors import ConcurrentUpdateError
 from sqlalchemy import BigInteger, cast, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.change_log import not_initialized
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import producer_id_block, transaction_state
 
@@ -31,11 +32,7 @@ class SqlTransactionStore:
         async def work(connection: AsyncConnection) -> int:
             end = await connection.scalar(statement)
             if end is None:
-                raise RemoteStorageUnavailableError(
-                    "the cluster has not been initialized yet",
-                    reason=ErrorReason.NOT_READY,
-                    retry_after_ms=500,
-                )
+                raise not_initialized()
             return int(end) - count
 
         return await self._database.write(work)
@@ -45,18 +42,14 @@ class SqlTransactionStore:
             transaction_state.c.transactional_id == transactional_id
         )
 
-        async def work(connection: AsyncConnection) -> TransactionState | None:
-            row = (await connection.execute(query)).one_or_none()
-            if row is None:
-                return None
-            values = dict(row._mapping)
-            values["partitions"] = tuple(
-                TopicPartition(topic=topic, partition=partition)
-                for topic, partition in row.partitions
-            )
-            return TransactionState(**values)
-
-        return await self._database.read(work)
+        if not (rows := await self._database.rows(query)):
+            return None
+        values = rows[0]._asdict()
+        values["partitions"] = tuple(
+            TopicPartition(topic=topic, partition=partition)
+            for topic, partition in rows[0].partitions
+        )
+        return TransactionState(**values)
 
     async def put(self, state: TransactionState) -> int:
         version = state.version + 1

@@ -28,7 +28,7 @@ from aquifer_metadata.domain.conversion.phases import next_phase
 
 logger = structlog.get_logger(__name__)
 
-_HURRIED_S: Final = 0.05
+_FAST_POLL_S: Final = 0.05
 _IS_OBSOLETE: Final = conversion_report.c.topic_id.not_in(
     select(topic.c.topic_id).where(IS_CONVERTING)
 )
@@ -56,12 +56,10 @@ class ConversionDriver:
         self.loop = SupervisedLoop("conversions", self._run, interval_s=1.0, backoff_max_s=1.0)
 
     async def _run(self) -> None:
-        found = await self._database.read(lambda connection: connection.execute(_HAS_WORK))
-        is_converting, has_obsolete = found.one()
+        [(is_converting, has_obsolete)] = await self._database.rows(_HAS_WORK)
         if has_obsolete:
-            forget = delete(conversion_report).where(_IS_OBSOLETE)
-            await self._database.write(lambda connection: connection.execute(forget))
-        is_hurried = False
+            await self._database.execute(delete(conversion_report).where(_IS_OBSOLETE))
+        blocks_producers = False
         for situation in await self._database.snapshot(load_situations) if is_converting else ():
             state = next_phase(situation)
             if state != situation.conversion:
@@ -70,9 +68,9 @@ class ConversionDriver:
                 logger.info(
                     "conversion_advanced", topic=situation.topic.name, state=str(state or "ended")
                 )
-            is_hurried |= state is not None and state.refuses_transactions
-        if is_hurried:
-            await asyncio.sleep(_HURRIED_S)
+            blocks_producers |= state is not None and state.refuses_transactions
+        if blocks_producers:
+            await asyncio.sleep(_FAST_POLL_S)
             self.loop.wake()
 
 

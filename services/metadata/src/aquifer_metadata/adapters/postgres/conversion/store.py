@@ -24,7 +24,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import conversion_report, topic, transaction_log
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
-from aquifer_metadata.domain.conversion.ports import Report, Situation
+from aquifer_metadata.domain.conversion.ports import ConversionStatus, Report
 
 IS_CONVERTING: Final = literal_column(f"configs ? '{CONVERSION}'", Boolean)
 """A condition on topics. Its index does not match a key that is a parameter."""
@@ -69,7 +69,7 @@ class SqlConversionStore:
         if rows:
             await self._database.write(lambda connection: connection.execute(_REPORT, rows))
 
-    async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[Situation]:
+    async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[ConversionStatus]:
         return await self._database.snapshot(
             lambda connection: load_situations(connection, topic_id)
         )
@@ -77,7 +77,7 @@ class SqlConversionStore:
 
 async def load_situations(
     connection: AsyncConnection, topic_id: KafkaUuid | None = None
-) -> list[Situation]:
+) -> list[ConversionStatus]:
     """Of one topic or of all, by name."""
     chosen = () if topic_id is None else (topic.c.topic_id == to_uuid(topic_id),)
     if not (topics := await load_topics(connection, IS_CONVERTING, *chosen)):
@@ -86,7 +86,7 @@ async def load_situations(
     brokers = await load_brokers(connection)
     reports = await _reports(connection, [to_uuid(topic.topic_id) for topic in topics])
     return [
-        Situation(
+        ConversionStatus(
             topic=topic,
             conversion=conversion,
             brokers=brokers,

@@ -1,7 +1,7 @@
 """Connection pool, transactions and retries during PostgreSQL outages."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
@@ -18,7 +18,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.runtime.backoff import Backoff
 from psycopg.pq import PipelineStatus
-from sqlalchemy import event, text
+from sqlalchemy import Executable, Row, RowMapping, event, text
 from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
@@ -39,6 +39,7 @@ logger = structlog.get_logger(__name__)
 
 T = TypeVar("T")
 Work = Callable[[AsyncConnection], Awaitable[T]]
+_Values = Mapping[str, Any]
 
 _CONFLICT = frozenset({"40001", "40P01"})
 """serialization_failure, deadlock_detected: retry the whole transaction."""
@@ -148,18 +149,28 @@ class Database:
     async def ping(self) -> None:
         """Makes one round trip; raises the usual errors."""
 
-        async def select_one(connection: AsyncConnection) -> None:
-            await connection.execute(text("SELECT 1"))
-
-        await self.read(select_one)
+        await self.rows(text("SELECT 1"))
 
     async def notify(self, channel: str, payload: str) -> None:
         """Sends a notification, outside any transaction."""
 
-        async def send(connection: AsyncConnection) -> None:
-            await connection.execute(_NOTIFY, {"channel": channel, "payload": payload})
+        await self.rows(_NOTIFY, {"channel": channel, "payload": payload})
 
-        await self.read(send)
+    async def rows(self, query: Executable, values: _Values | None = None) -> Sequence[Row[Any]]:
+        """Runs one query as `read` does, and returns its rows."""
+        return (await self.read(lambda connection: connection.execute(query, values))).all()
+
+    async def mappings(self, query: Executable, values: _Values) -> Sequence[RowMapping]:
+        """Runs one query as `read` does, and returns its rows keyed by column name."""
+        return [row._mapping for row in await self.rows(query, values)]
+
+    async def scalar(self, query: Executable, values: _Values | None = None) -> Any:
+        """Runs one query as `read` does, and returns its first value; None without rows."""
+        return await self.read(lambda connection: connection.scalar(query, values))
+
+    async def execute(self, statement: Executable, values: _Values | None = None) -> int:
+        """Runs one statement as `write` does, and returns the number of rows that it changed."""
+        return (await self.write(lambda connection: connection.execute(statement, values))).rowcount
 
     async def read(self, work: Work[T]) -> T:
         """Runs queries, each on its own snapshot, without the cost of a transaction."""
@@ -224,12 +235,12 @@ class Database:
                 # Behind a pooler even one statement needs a transaction, which carries the timeouts.
                 pooled = is_pooled(connection)
                 if pooled or transaction is not None:
-                    await _set_apart(connection, transaction or _WRITE)
+                    await _make_transactional(connection, transaction or _WRITE)
                 if pooled:
                     self.is_pooled = True
                     await connection.run_sync(apply_local_settings)
                 committing = commits
-                async with _left_when_read_only(connection):
+                async with _discarded_if_read_only(connection):
                     if commits and not pooled:
                         return await self._commits.run(work(connection), connection, stack)
                     result = await work(connection)
@@ -309,7 +320,7 @@ async def _close(connection: AsyncConnection) -> None:
     await connection.close()
 
 
-async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
+async def _make_transactional(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
     """Makes a connection transactional until it is returned. Done here, not in the engine, whose
     callers may be cancelled before they receive it.
 
@@ -323,7 +334,7 @@ async def _set_apart(connection: AsyncConnection, transaction: Mapping[str, Any]
 
 
 @asynccontextmanager
-async def _left_when_read_only(connection: AsyncConnection) -> AsyncIterator[None]:
+async def _discarded_if_read_only(connection: AsyncConnection) -> AsyncIterator[None]:
     """Close a connection to a demoted primary, which the pool would otherwise keep reusing."""
     try:
         yield

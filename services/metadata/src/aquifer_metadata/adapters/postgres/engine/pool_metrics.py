@@ -34,7 +34,7 @@ class PoolMetrics:
         self.use_time = meter.create_histogram(**names.USE_TIME.arguments)
         for metric, values in (
             (names.CONNECTION_COUNT, PoolRecord.connections),
-            (names.CONNECTION_MAX, PoolRecord.most),
+            (names.CONNECTION_MAX, PoolRecord.max_connections),
             (names.PENDING_REQUESTS, PoolRecord.waiting),
         ):
             meter.create_observable_up_down_counter(
@@ -105,7 +105,7 @@ class PoolRecord:
             (*self._name, (key, "idle")): pool.checkedin(),
         }
 
-    def most(self) -> dict[_Labels, int]:
+    def max_connections(self) -> dict[_Labels, int]:
         """Maximum open connections."""
         return {self._name: self._pool().size()}
 

@@ -24,5 +24,4 @@ class ShardHealth:
 
     async def record(self) -> None:
         """Updates the gauge."""
-        result = await self._database.read(lambda connection: connection.execute(_UNSERVED))
-        self._gauge.set(result.scalar_one())
+        self._gauge.set(await self._database.scalar(_UNSERVED))

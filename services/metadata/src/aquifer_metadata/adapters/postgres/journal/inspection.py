@@ -5,7 +5,7 @@ Rounds are read before chunks, so a checkpoint in between hides nothing.
 
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER
@@ -16,8 +16,7 @@ from aquifer_core.journal.entries import Bounds, Kind, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key
 from aquifer_core.journal.placeholder import Coordinates, encoded_coordinates
 from aquifer_core.journal.rounds import decode_rounds
-from sqlalchemy import Row, TextClause, text
-from sqlalchemy.ext.asyncio import AsyncConnection
+from sqlalchemy import Row, text
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -85,14 +84,16 @@ class SqlJournalInspection:
             elif entry[0] == Kind.MARKER:
                 ranges[key].add((wal_epoch, wal_epoch))
         with_chunks = set()
-        for row in await self._read(_RANGES, topic_id=topic_id and to_uuid(topic_id)):
+        for row in await self._database.rows(_RANGES, {"topic_id": topic_id and to_uuid(topic_id)}):
             with_chunks.add(key := _key(row.topic_id, row.partition))
             ranges[key].update(map(tuple, row.ranges))
-        states = await self._read(
+        states = await self._database.rows(
             _STATES,
-            topic_ids=[to_uuid(split_key(key)[0]) for key in ranges],
-            partitions=[split_key(key)[1] for key in ranges],
-            epochs=[min(epochs)[0] for epochs in ranges.values()],
+            {
+                "topic_ids": [to_uuid(split_key(key)[0]) for key in ranges],
+                "partitions": [split_key(key)[1] for key in ranges],
+                "epochs": [min(epochs)[0] for epochs in ranges.values()],
+            },
         )
         # No checkpoint will save the recent entries of a log that is gone.
         return [
@@ -113,14 +114,14 @@ class SqlJournalInspection:
                     bounds.log_start_offset, bounds.released_offset
                 )
         topic = {"topic_id": to_uuid(topic_id)}
-        for row in await self._read(_NEEDED_FROM, **topic):
+        for row in await self._database.rows(_NEEDED_FROM, topic):
             needed_from[row.partition] = max(needed_from[row.partition], row.offset)
 
         def needed(partition: int, last_offsets: dict[WalFileId, int]) -> list[WalFileId]:
             return [file for file, last in last_offsets.items() if last >= needed_from[partition]]
 
         after = {"partition": -1, "end_offset": -1}
-        while page := await self._read(_CHUNKS, **topic, **after):
+        while page := await self._database.rows(_CHUNKS, {**topic, **after}):
             for row in page:
                 batches = (entry for entry in split_entries(row.entries) if entry[0] == Kind.BATCH)
                 last_offsets = {_file_of(batch): _last_offset_of(batch) for batch in batches}
@@ -135,7 +136,7 @@ class SqlJournalInspection:
             async for _, entry, _ in self._recent_entries(None)
             if entry[0] == Kind.BATCH
         }
-        for row in await self._read(_NEWEST_CHUNKS):
+        for row in await self._database.rows(_NEWEST_CHUNKS):
             batches = (entry for entry in split_entries(row.entries) if entry[0] == Kind.BATCH)
             files.update(map(_file_of, batches))
         return sorted(files, reverse=True)[:_SAMPLED_FILES]
@@ -145,20 +146,16 @@ class SqlJournalInspection:
     ) -> AsyncIterator[tuple[LogKey, bytes, int]]:
         """The entries that no checkpoint covers, each with the WAL epoch of its round."""
         prefix = b"" if topic_id is None else topic_id.raw
-        for info in await self._read(_CHECKPOINTS):
+        for info in await self._database.rows(_CHECKPOINTS):
             shard, after, head = info.shard, info.checkpoint_sequence, info.head_sequence
-            while page := await self._read(_ROUNDS, shard=shard, after=after, head=head):
+            while page := await self._database.rows(
+                _ROUNDS, {"shard": shard, "after": after, "head": head}
+            ):
                 for written in decode_rounds(b"".join(row.data for row in page)):
                     for key, entry in written.entries():
                         if key.startswith(prefix):
                             yield key, entry, written.wal_epoch
                 after = page[-1].sequence
-
-    async def _read(self, query: TextClause, **values: object) -> Sequence[Row[Any]]:
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(query, values)).all()
-
-        return await self._database.read(work)
 
 
 def _pins(row: Row[Any], ranges: Collection[tuple[int, int]]) -> EpochPins:

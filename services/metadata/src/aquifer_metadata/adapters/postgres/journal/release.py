@@ -59,10 +59,10 @@ WHERE p.topic_id = ANY (CAST(:topic_ids AS uuid[])) AND (r.topic_id, r.partition
 
 async def release_logs(database: Database) -> None:
     """One pass in short transactions. Safe on several replicas at once."""
-    if not await database.read(lambda connection: connection.scalar(_HAS_JOURNAL)):
+    if not await database.scalar(_HAS_JOURNAL):
         return
     for statement in _RELEASES:
-        while await _deleted_rows(database, statement) == _BATCH_ROWS:
+        while await database.execute(statement) == _BATCH_ROWS:
             continue
 
 
@@ -88,7 +88,3 @@ async def keep_leader_epochs(connection: AsyncConnection, topic_ids: Collection[
     has recorded, and no manager may have heard of that one.
     """
     await connection.execute(_KEEP_LEADER_EPOCHS, {"topic_ids": list(topic_ids)})
-
-
-async def _deleted_rows(database: Database, statement: TextClause) -> int:
-    return (await database.write(lambda connection: connection.execute(statement))).rowcount

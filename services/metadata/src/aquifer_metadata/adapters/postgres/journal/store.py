@@ -151,7 +151,7 @@ class SqlJournalStore:
         return await self.describe()
 
     async def release(self, lease: Lease) -> None:
-        await self._database.write(lambda connection: connection.execute(_RELEASE, lease._asdict()))
+        await self._database.execute(_RELEASE, lease._asdict())
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
         if added is not None:
@@ -180,7 +180,7 @@ class SqlJournalStore:
             return head
 
         # A standby of PostgreSQL that merely lags refuses the write.
-        is_behind = await self._rows(_IS_BEHIND, values)
+        is_behind = await self._database.rows(_IS_BEHIND, values)
         if is_behind and (head := await self._database.write(work)) is not None:
             raise RemoteStorageUnavailableError(
                 f"the database is out of date: the journal of shard {shard} ends at round {head},"
@@ -189,7 +189,7 @@ class SqlJournalStore:
             )
 
     async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
-        while rows := await self._rows(_ROUNDS, {"shard": shard, "after": after}):
+        while rows := await self._database.rows(_ROUNDS, {"shard": shard, "after": after}):
             for row in rows:
                 for journal_round in decode_rounds(row.data):
                     yield journal_round
@@ -203,7 +203,7 @@ class SqlJournalStore:
                 row.end_offset,
                 row.producers,
             )
-            for row in await self._rows(_LOGS, {"shard": shard, **_key_columns(keys)})
+            for row in await self._database.rows(_LOGS, {"shard": shard, **_key_columns(keys)})
         ]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
@@ -211,7 +211,7 @@ class SqlJournalStore:
         values = {"offset": list(offsets.values()), **_key_columns(keys)}
         return [
             Chunk(keys[row.place - 1], *(getattr(row, name) for name in Chunk._fields[1:]))
-            for row in await self._rows(_CHUNKS, values)
+            for row in await self._database.rows(_CHUNKS, values)
         ]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
@@ -258,12 +258,6 @@ class SqlJournalStore:
             return EpochUse(cluster_id=shards.cluster_id, floor=floor, used=used)
 
         return await self._database.snapshot(work)
-
-    async def _rows(self, query: Any, values: dict[str, Any]) -> Sequence[Row[Any]]:
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(query, values)).all()
-
-        return await self._database.read(work)
 
 
 async def _shards(connection: AsyncConnection) -> Shards:

@@ -1,4 +1,4 @@
-"""`ReplicaSource` on PostgreSQL."""
+"""`ReadReplicaSource` on PostgreSQL."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -68,8 +68,8 @@ ORDER BY position
 """)
 
 
-class SqlReplicaSource:
-    """Implements `ReplicaSource`."""
+class SqlReadReplicaSource:
+    """Implements `ReadReplicaSource`."""
 
     def __init__(self, database: Database) -> None:
         self._database = database

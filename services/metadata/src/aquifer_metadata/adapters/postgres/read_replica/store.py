@@ -1,4 +1,4 @@
-"""`ReplicaStore` on PostgreSQL. A replica's partitions have homes, as coordinated ones do."""
+"""`ReadReplicaStore` on PostgreSQL. A replica's partitions have homes, as coordinated ones do."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -27,7 +27,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
 from aquifer_metadata.adapters.postgres.tables import broker, read_replica, topic, topic_partition
 from aquifer_metadata.domain import homes
-from aquifer_metadata.domain.read_replica.ports import ReplicaState
+from aquifer_metadata.domain.read_replica.ports import ReadReplicaState
 
 _IS_USED: Final = text("""
 SELECT EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) OR EXISTS (SELECT FROM remote_store)
@@ -48,8 +48,8 @@ WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch <
 _OWN_DATABASE: Final = "give the replica a metadata service with an empty database, and name it in aquifer.metadata.endpoints"
 
 
-class SqlReplicaStore:
-    """Implements `ReplicaStore`."""
+class SqlReadReplicaStore:
+    """Implements `ReadReplicaStore`."""
 
     def __init__(self, database: Database, signal: ChangeSignal) -> None:
         self._database = database
@@ -97,14 +97,12 @@ class SqlReplicaStore:
 
     async def report(self, report: bytes) -> None:
         statement = update(read_replica).values(report=report, reported_at=func.now())
-        await self._database.write(lambda connection: connection.execute(statement))
+        await self._database.execute(statement)
 
-    async def state(self) -> ReplicaState:
+    async def state(self) -> ReadReplicaState:
 
-        async def work(connection: AsyncConnection) -> ReplicaState:
-            return ReplicaState(*(await connection.execute(_STATE)).first() or ())
-
-        return await self._database.read(work)
+        rows = await self._database.rows(_STATE)
+        return ReadReplicaState(*rows[0]) if rows else ReadReplicaState()
 
 
 async def _remove(changes: ClusterTransaction, topic_ids: Sequence[KafkaUuid]) -> None:

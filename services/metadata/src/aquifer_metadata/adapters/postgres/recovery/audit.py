@@ -4,13 +4,13 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from sqlalchemy import Row, delete, text
+from sqlalchemy import delete, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -82,10 +82,7 @@ class SqlAuditStore:
     async def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
 
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(_STORED, values)).all()
-
-        while rows := await self._database.read(work):
+        while rows := await self._database.rows(_STORED, values):
             yield [
                 StoredOffsets._make(
                     (TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition), *row[3:])
@@ -125,11 +122,8 @@ class SqlAuditStore:
             "retention_ms": list(retention_ms.values()),
         }
 
-        async def work(connection: AsyncConnection) -> list[EarlyDeletion]:
-            rows = await connection.execute(_EARLY_DELETIONS, values)
-            return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
-
-        return await self._database.read(work)
+        rows = await self._database.rows(_EARLY_DELETIONS, values)
+        return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
 
     async def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
         listing, last = partial(log_bounds.list_bounds, topic=topic), None

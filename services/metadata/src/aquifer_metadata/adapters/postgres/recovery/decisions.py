@@ -103,9 +103,7 @@ async def await_markers(
         decisions = list(
             map(_stored, await database.write(lambda connection: connection.execute(fence)))
         )
-    return decisions, await database.read(
-        lambda connection: connection.scalar(_UNMIRRORED_HEAD)
-    ) or 0
+    return decisions, await database.scalar(_UNMIRRORED_HEAD) or 0
 
 
 async def replace_transactions(

@@ -56,9 +56,9 @@ def known_logs(
         for partition in topic.partitions
     }
     decided, accepted = defaultdict(list), defaultdict(list)
-    for one in decisions:
-        for topic_id, _, number in one.partitions:
-            decided[topic_id, number].append(one.decision)
+    for stored_decision in decisions:
+        for topic_id, _, number in stored_decision.partitions:
+            decided[topic_id, number].append(stored_decision.decision)
     for key, of_topic in gaps.items():
         for gap in filter(attrgetter("accepted"), of_topic):
             accepted[key, gap.partition].append(gap._asdict())
@@ -108,7 +108,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     if shard is None or shard.owner != _holder(part.version):
         if shard is not None and part.head is not None and shard.head_hash == part.head.hash:
             return False
-        raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
+        raise ConcurrentUpdateError("another rebuild has begun, or this stored_decision has not")
     if any(chunk.last_wal_epoch != part.wal_epoch for chunk in part.chunks):
         raise InvalidRequestError("every chunk must end in the WAL epoch of its request")
     cluster = tables.cluster.c

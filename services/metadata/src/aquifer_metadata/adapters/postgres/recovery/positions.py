@@ -87,7 +87,7 @@ class SqlPositionStore:
                 rows[0]
             )
             cluster = cluster_digest(cluster_id)
-            numbers = {row[4]: row[5] for row in rows if row[4] is not None}
+            numbers = {name: last for *_, name, last, _, _ in rows if name is not None}
             history = History(
                 cluster=cluster,
                 outdated=outdated or is_refused,
@@ -103,7 +103,7 @@ class SqlPositionStore:
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
             # A restart shows the commits that were waiting for the standby. Once it has a later one, it has those too.
-            await self._database.write(lambda connection: connection.execute(_REWRITE_A_ROW))
+            await self._database.execute(_REWRITE_A_ROW)
         self._server_run = server_run
         return history
 

@@ -24,7 +24,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, partition_values, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, insert_partitions, to_uuid
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
     has_unmarked_offsets,
@@ -192,10 +192,10 @@ async def replace_topics(connection: AsyncConnection, topics: Sequence[TopicInfo
         for topic in topics
     ]
     await connection.execute(insert(tables.topic), rows)
-    await connection.execute(
-        insert(tables.topic_partition),
+    await insert_partitions(
+        connection,
         [
-            partition_values(to_uuid(topic.topic_id), partition)
+            (to_uuid(topic.topic_id), partition)
             for topic in topics
             for partition in topic.partitions
         ],

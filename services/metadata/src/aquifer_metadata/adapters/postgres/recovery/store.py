@@ -210,7 +210,7 @@ class SqlRecoveryStore:
 
 async def _arrived(changes: ClusterTransaction, state: RecoveryState, awaited: int) -> None:
     state.awaited_brokers = [
-        awaited_broker for awaited_broker in state.awaited_brokers if awaited_broker != awaited
+        broker_id for broker_id in state.awaited_brokers if broker_id != awaited
     ]
     if not state.awaited_brokers:
         await complete(changes, state)

@@ -39,7 +39,7 @@ WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
 ORDER BY topic_id, partition LIMIT :page_size
 """)
 
-# Same lock order as `see_leaders`. Rows inserted concurrently are covered too.
+# Same lock order as `fence_older_leaders`. Rows inserted concurrently are covered too.
 _MARK_TOPIC = text(f"""
 WITH known AS (
   SELECT partition FROM remote_log_partition WHERE topic_id = :topic_id
@@ -79,25 +79,17 @@ class RemoteLogDeletions:
 
         The partitions of a deleted topic are omitted while it can be restored.
         """
-        after = dict(FIRST_PAGE)
+        after = FIRST_PAGE | {"page_size": self._page_size}
         if self._undelete_grace_ms:
             after["marked_until_ms"] = self._clock.now_ms() - self._undelete_grace_ms
         while True:
-            page = await self._page(after)
+            page = await self._database.mappings(UNFINISHED, after)
             for row in page:
                 yield _deletion(row)
             if len(page) < self._page_size:
                 return
             last = page[-1]
             after |= {"after_topic_id": last["topic_id"], "after_partition": last["partition"]}
-
-    async def _page(self, after: dict[str, Any]) -> list[Columns]:
-        values = after | {"page_size": self._page_size}
-
-        async def work(connection: AsyncConnection) -> list[Columns]:
-            return list((await connection.execute(UNFINISHED, values)).mappings())
-
-        return await self._database.read(work)
 
 
 async def mark_topic(

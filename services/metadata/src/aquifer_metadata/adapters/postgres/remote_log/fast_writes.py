@@ -39,7 +39,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, se
 _STARTED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
-_MOST_TOGETHER: Final = 64
+_MAX_BATCH_SIZE: Final = 64
 
 # The planner expects one row to pass the comparison of versions, so it joins everything after it by index.
 # LIMIT and OFFSET keep each subquery a probe of an index.
@@ -115,7 +115,7 @@ SELECT number FROM taken
 
 
 @dataclass(slots=True)
-class _Write:
+class _PendingWrite:
     values: Mapping[str, Any]
     may_have_applied: bool = False
 
@@ -125,8 +125,8 @@ class FastPath:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._batcher: RequestBatcher[_Write, bool] = RequestBatcher(
-            self._run, most_at_once=1, most_together=_MOST_TOGETHER, is_of_one=_is_of_one
+        self._batcher: RequestBatcher[_PendingWrite, bool] = RequestBatcher(
+            self._run, most_at_once=1, most_together=_MAX_BATCH_SIZE, is_of_one=_is_of_one
         )
 
     async def has_effect(self, values: Mapping[str, Any]) -> bool:
@@ -135,7 +135,7 @@ class FastPath:
         Raises:
             RemoteStorageUnavailableError: The outcome may be unknown.
         """
-        write = _Write(values)
+        write = _PendingWrite(values)
         if await self._batcher.answer(write):
             return True
         if write.may_have_applied:
@@ -146,7 +146,7 @@ class FastPath:
             )
         return False
 
-    async def _run(self, writes: Sequence[_Write]) -> list[bool]:
+    async def _run(self, writes: Sequence[_PendingWrite]) -> list[bool]:
         values = statement_values([write.values for write in writes])
 
         async def work(connection: AsyncConnection) -> set[int]:

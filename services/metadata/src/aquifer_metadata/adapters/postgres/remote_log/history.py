@@ -1,7 +1,7 @@
 """Reconstructs a partition's segments at a past time, and finds how far they were deleted."""
 
 from collections.abc import AsyncIterator
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.ids import TopicIdPartition
@@ -13,9 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
-    gone_segment_row,
     partition_key,
-    segment_from_row,
+    segment_at_event,
 )
 
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
@@ -62,11 +61,8 @@ class RemoteLogHistoryReader:
     async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
         values = partition_key(tip).values | {"leader_epoch": leader_epoch}
 
-        async def work(connection: AsyncConnection) -> int | None:
-            found: int | None = await connection.scalar(_HIGHEST_DELETED, values)
-            return found
-
-        return await self._database.read(work)
+        offset: int | None = await self._database.scalar(_HIGHEST_DELETED, values)
+        return offset
 
     async def segments_at(
         self, tip: TopicIdPartition, timestamp_ms: int
@@ -88,13 +84,4 @@ class RemoteLogHistoryReader:
             return list((await connection.execute(_AT, values)).mappings())
 
         for row in await self._database.snapshot(work):
-            yield segment_from_row(tip, gone_segment_row(row["segment"], _changing(row)))
-
-
-def _changing(row: Columns) -> dict[str, Any]:
-    return {
-        "state": row["to_state"],
-        "broker_id": row["broker_id"],
-        "event_timestamp_ms": row["event_timestamp_ms"],
-        "custom_metadata": row["custom_metadata"],
-    }
+            yield segment_at_event(tip, row)

@@ -3,12 +3,12 @@
 import json
 import uuid
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED_UNCHECKED
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, TextClause, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
@@ -121,7 +121,9 @@ class SqlKafkaClusters:
 
     async def reports(self) -> AsyncIterator[StoredReport]:
         cluster_id, broker_id = "", -1
-        while rows := await self._read(_REPORTS, cluster_id=cluster_id, broker_id=broker_id):
+        while rows := await self._database.rows(
+            _REPORTS, {"cluster_id": cluster_id, "broker_id": broker_id}
+        ):
             for row in rows:
                 owners = (row.other_owners or {}).items()
                 named = {str(from_uuid(uuid.UUID(topic_id))): owner for topic_id, owner in owners}
@@ -130,7 +132,7 @@ class SqlKafkaClusters:
 
     async def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
         after = uuid.UUID(int=0)
-        while rows := await self._read(_TOPICS, name=name, after=after):
+        while rows := await self._database.rows(_TOPICS, {"name": name, "after": after}):
             yield [
                 KafkaTopic(
                     str(from_uuid(row.topic_id)),
@@ -157,14 +159,10 @@ class SqlKafkaClusters:
         """In pages, so that no statement reads all segments of a large topic."""
         totals, last = [0, 0, 0], (-1, 0)
         while True:
-            [row] = await self._read(_COUNTS, topic_id=topic_id, partition=last[0], version=last[1])
+            [row] = await self._database.rows(
+                _COUNTS, {"topic_id": topic_id, "partition": last[0], "version": last[1]}
+            )
             last, (segments, other, unchecked) = row.last, totals
             totals = [segments + row.segments, other + row.other, unchecked + row.unchecked]
             if row.segments < _COUNT_PAGE:
                 return totals
-
-    async def _read(self, statement: TextClause, **values: object) -> Sequence[Row[Any]]:
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(statement, values)).all()
-
-        return await self._database.read(work)

@@ -9,7 +9,6 @@ from aquifer_core.remote_log.segment_lifecycle import partition_gone
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemotePartitionDeleteState
-from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -48,8 +47,8 @@ LEFT JOIN LATERAL (
 ORDER BY q.number
 """)
 
-_MOST_AT_ONCE: Final = 1
-_MOST_TOGETHER: Final = 64
+
+_MAX_BATCH_SIZE: Final = 64
 
 
 class LookupRequest(NamedTuple):
@@ -66,9 +65,9 @@ class RemoteLogLookups:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._batcher: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
-            self._ask,
-            most_at_once=_MOST_AT_ONCE,
-            most_together=_MOST_TOGETHER,
+            self._query,
+            most_at_once=1,
+            most_together=_MAX_BATCH_SIZE,
             # A value that the driver rejects affects one request; a database failure affects the
             # whole batch.
             is_of_one=lambda error: not isinstance(error, AquiferError),
@@ -77,27 +76,25 @@ class RemoteLogLookups:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        row = await self._batcher.answer(LookupRequest(tip, leader_epoch, offset))
-        if row[0] == _FORGOTTEN:
+        delete_state, *columns = await self._batcher.answer(
+            LookupRequest(tip, leader_epoch, offset)
+        )
+        if delete_state == _FORGOTTEN:
             raise partition_gone(tip)
-        if row[1] is None:
-            return None
-        return segment_from_row(tip, dict(zip(METADATA_COLUMN_NAMES, row[1:], strict=True)))
+        row = dict(zip(METADATA_COLUMN_NAMES, columns, strict=True))
+        return None if row["segment_id"] is None else segment_from_row(tip, row)
 
-    async def _ask(self, questions: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
-        values = lookup_values(questions)
+    async def _query(self, requests: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
+        values = lookup_values(requests)
 
-        async def work(connection: AsyncConnection) -> list[Sequence[Any]]:
-            return await LOOKUP.rows(connection, values)
-
-        return await self._database.read(work)
+        return await self._database.read(lambda connection: LOOKUP.rows(connection, values))
 
 
-def lookup_values(questions: Sequence[LookupRequest]) -> Mapping[str, Any]:
+def lookup_values(requests: Sequence[LookupRequest]) -> Mapping[str, Any]:
     """Parameters of `LOOKUP`."""
     return {
-        "topic_ids": [partition_key(question.tip).topic_id for question in questions],
-        "partitions": [question.tip.partition for question in questions],
-        "leader_epochs": [question.leader_epoch for question in questions],
-        "offsets": [question.offset for question in questions],
+        "topic_ids": [partition_key(request.tip).topic_id for request in requests],
+        "partitions": [request.tip.partition for request in requests],
+        "leader_epochs": [request.leader_epoch for request in requests],
+        "offsets": [request.offset for request in requests],
     }

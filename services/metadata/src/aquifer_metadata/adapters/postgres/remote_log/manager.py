@@ -208,20 +208,20 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        await self._writes.raise_earliest(
+        await self._writes.raise_log_start(
             topic_id_partition, offset, leader_epoch, replaces=recorded
         )
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        await self._writes.raise_earliest(topic_id_partition, offset, leader_epoch)
+        await self._writes.raise_log_start(topic_id_partition, offset, leader_epoch)
 
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
         """See `RemoteLogMetadataManager`; followers need nothing here."""
-        await self._writes.see_leaders(leaders)
+        await self._writes.fence_older_leaders(leaders)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
         """Do nothing: the metadata is kept."""

@@ -45,9 +45,7 @@ class SqlSegmentOwnership:
     async def refresh(self) -> str | None:
         """Read the state of the topic in use, if any."""
         started_s = time.monotonic()
-        state: str | None = await self._database.read(
-            lambda connection: connection.scalar(STATE_IN_USE)
-        )
+        state: str | None = await self._database.scalar(STATE_IN_USE)
         if state is not None:
             self.invalidate()
         elif started_s > self._invalidated_s:

@@ -69,11 +69,7 @@ class RemoteLogPurging:
     async def forget_left_over(self) -> int:
         """Resume interrupted purges; return the number of partitions."""
 
-        async def work(connection: AsyncConnection) -> list[PartitionKey]:
-            rows = await connection.execute(_LEFT_OVER)
-            return [PartitionKey(row.topic_id, row.partition) for row in rows]
-
-        keys = await self._database.read(work)
+        keys = [PartitionKey(*row) for row in await self._database.rows(_LEFT_OVER)]
         for key in keys:
             await self._forget(key)
         return len(keys)
@@ -87,9 +83,6 @@ class RemoteLogPurging:
         async def batch(connection: AsyncConnection) -> int:
             return len((await connection.execute(_FORGET_BATCH, values)).all())
 
-        async def offsets(connection: AsyncConnection) -> None:
-            await connection.execute(_FORGET_OFFSETS, values)
-
         while await self._database.write(batch) == self._batch_size:
             continue
-        await self._database.write(offsets)
+        await self._database.execute(_FORGET_OFFSETS, values)

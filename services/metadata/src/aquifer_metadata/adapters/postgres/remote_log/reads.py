@@ -1,7 +1,7 @@
 """Single-statement queries of remote segments."""
 
 import uuid
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any
 
 from aquifer_core.capabilities.log_start import RecordedLogStart
@@ -11,7 +11,6 @@ from aquifer_core.remote_log.lineage import has_records_of, lineage_entries
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.lookups import FLOOR
@@ -202,7 +201,9 @@ class RemoteLogReads:
         )
         return [_event(segment_id, row) for row in rows]
 
-    async def _pages(self, tip: TopicIdPartition, from_offset: int) -> AsyncIterator[list[Columns]]:
+    async def _pages(
+        self, tip: TopicIdPartition, from_offset: int
+    ) -> AsyncIterator[Sequence[Columns]]:
         after_offset, after_id = from_offset - 1, _LAST_ID
         while True:
             page = await self._rows(
@@ -219,7 +220,7 @@ class RemoteLogReads:
 
     async def _pages_of(
         self, tip: TopicIdPartition, leader_epoch: int
-    ) -> AsyncIterator[list[Columns]]:
+    ) -> AsyncIterator[Sequence[Columns]]:
         rows = await self._rows(_IDS_OF_EPOCH, tip, leader_epoch=leader_epoch)
         ids = [row["segment_id"] for row in rows]
         for first in range(0, len(ids), self._page_size):
@@ -227,13 +228,8 @@ class RemoteLogReads:
 
     async def _rows(
         self, statement: Any, tip: TopicIdPartition, **parameters: Any
-    ) -> list[Columns]:
-        values = partition_key(tip).values | parameters
-
-        async def work(connection: AsyncConnection) -> list[Columns]:
-            return list((await connection.execute(statement, values)).mappings())
-
-        return await self._database.read(work)
+    ) -> Sequence[Columns]:
+        return await self._database.mappings(statement, partition_key(tip).values | parameters)
 
 
 def _event(segment_id: RemoteLogSegmentId, row: Columns) -> SegmentEvent:

@@ -3,7 +3,7 @@
 import hashlib
 import uuid
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError, UnavailableError
@@ -13,7 +13,7 @@ from aquifer_core.remote_log.origins import ANOTHER_PLUGIN
 from aquifer_core.remote_log.replacement import FAN_IN, MAX_REWRITTEN_BYTES
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, TextClause, text
+from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
@@ -136,7 +136,7 @@ class SqlRemoteStore:
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         values = {"cluster_id": cluster_id, "admission": "refused" if store_is_used else "admitted"}
-        await self._database.write(lambda connection: connection.execute(_ADMIT, values))
+        await self._database.execute(_ADMIT, values)
 
     async def sample_wal_files(self) -> tuple[str, list[str]]:
         """The cluster id and the names of the newest pinned WAL files."""
@@ -188,10 +188,7 @@ class SqlRemoteStore:
         """Pages of totals. Each is one statement, so that none reads all segments."""
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
 
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(_USAGE, values)).all()
-
-        while rows := await self._database.read(work):
+        while rows := await self._database.rows(_USAGE, values):
             yield [RemoteUsage._make((KafkaUuid(row.topic_id.bytes), *row[1:])) for row in rows]
             if len(rows) < _USAGE_PAGE:
                 return
@@ -202,11 +199,8 @@ class SqlRemoteStore:
             return rows[0]
         raise UnavailableError("the cluster has not been initialized yet", retry_after_ms=500)
 
-    async def _read(self, statement: TextClause, **values: object) -> list[Columns]:
-        async def work(connection: AsyncConnection) -> list[Columns]:
-            return list((await connection.execute(statement, values)).mappings())
-
-        return await self._database.read(work)
+    async def _read(self, statement: TextClause, **values: object) -> Sequence[Columns]:
+        return await self._database.mappings(statement, values)
 
 
 def _binding(row: Columns) -> StoreBinding:
@@ -217,5 +211,5 @@ def _partition(row: Columns) -> TopicIdPartition:
     return TopicIdPartition(KafkaUuid(row["topic_id"].bytes), row["topic"], row["partition"])
 
 
-def _segments(rows: list[Columns]) -> list[RemoteLogSegmentMetadata]:
+def _segments(rows: Sequence[Columns]) -> list[RemoteLogSegmentMetadata]:
     return [segment_from_row(_partition(row), row) for row in rows]

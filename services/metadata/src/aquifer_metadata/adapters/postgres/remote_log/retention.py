@@ -63,14 +63,14 @@ class _Survey:
     covered_until: int = _NO_OFFSET
     remote_bytes: int = 0
     ended: bool = False
-    chosen: "_Chosen"
+    chosen: "_Candidates"
 
-    def go_on(self, rows: _Rows, size: int) -> None:
+    def add_page(self, rows: _Rows, size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""
         share, segments, last_start, covered = rows[0][:4]
         self.remote_bytes += share
-        self.after = _later(self.after, last_start)
-        self.covered_until = _later(self.covered_until, covered)
+        self.after = _max_offset(self.after, last_start)
+        self.covered_until = _max_offset(self.covered_until, covered)
         self.ended = segments < size
         self.chosen.add(rows, 4)
 
@@ -94,15 +94,15 @@ class _Expiry:
     freed_bytes: int = 0
     moved_to: int = _NO_OFFSET
     ended: bool = False
-    chosen: "_Chosen"
+    chosen: "_Candidates"
 
-    def go_on(self, rows: _Rows, size: int) -> None:
+    def add_page(self, rows: _Rows, size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""
         moved_to, segments, last_start, covered, chosen, freed, stopped = rows[0][:7]
-        self.moved_to = _later(self.moved_to, moved_to)
-        self.after = _later(self.after, last_start)
-        self.covered_until = _later(self.covered_until, covered)
-        self.chosen_until = _later(self.chosen_until, chosen)
+        self.moved_to = _max_offset(self.moved_to, moved_to)
+        self.after = _max_offset(self.after, last_start)
+        self.covered_until = _max_offset(self.covered_until, covered)
+        self.chosen_until = _max_offset(self.chosen_until, chosen)
         self.freed_bytes += freed
         self.ended = stopped or segments < size
         self.chosen.add(rows, 7)
@@ -120,11 +120,11 @@ class _Expiry:
 
 
 @dataclass(slots=True)
-class _Chosen:
+class _Candidates:
     """The first candidates, ordered by class and then offset; unfinished deletions by last attempt."""
 
     tip: TopicIdPartition
-    most: int
+    max_candidates: int
     found: list[tuple[int, int, RetentionCandidate]] = field(default_factory=list)
 
     def add(self, rows: _Rows, at: int) -> None:
@@ -136,7 +136,7 @@ class _Chosen:
                 tried_ms = candidate.metadata.event_timestamp_ms if unfinished else 0
                 self.found.append((row[at], tried_ms, candidate))
         self.found.sort(key=itemgetter(0, 1))
-        del self.found[self.most :]
+        del self.found[self.max_candidates :]
 
     @property
     def candidates(self) -> tuple[RetentionCandidate, ...]:
@@ -145,7 +145,7 @@ class _Chosen:
     @property
     def last_class(self) -> int:
         """The last class still needed from later pages."""
-        if len(self.found) < self.most or self.found[-1][0] == UNFINISHED:
+        if len(self.found) < self.max_candidates or self.found[-1][0] == UNFINISHED:
             return UNFINISHED
         return self.found[-1][0] - 1
 
@@ -168,7 +168,7 @@ class RemoteLogRetention:
         values = plan_values(tip, lineage, policy, now_ms, self._sizes)
         rows = await self._database.read(lambda connection: PLAN.rows(connection, values))
         remote_bytes, segments, moved_to = rows[0][:3]
-        chosen = _Chosen(tip, self._sizes.candidates)
+        chosen = _Candidates(tip, self._sizes.candidates)
         chosen.add(rows, 3)
         if segments >= self._sizes.whole:
             chosen, remote_bytes, moved_to = await self._database.snapshot(
@@ -183,27 +183,27 @@ class RemoteLogRetention:
 
     async def _pages(
         self, connection: AsyncConnection, tip: TopicIdPartition, values: Mapping[str, Any]
-    ) -> tuple[_Chosen, int, int]:
+    ) -> tuple[_Candidates, int, int]:
         """Candidates, total size and new log start, from one snapshot so that the sizes are consistent."""
         await connection.begin()
-        chosen = _Chosen(tip, self._sizes.candidates)
+        chosen = _Candidates(tip, self._sizes.candidates)
         survey = _Survey(chosen=chosen)
         page = {**values, "page_size": self._sizes.page}
         while not survey.ended:
             rows = await SURVEY.rows(connection, {**page, **survey.parameters()})
-            survey.go_on(rows, self._sizes.page)
+            survey.add_page(rows, self._sizes.page)
         # The total size is known only now.
         expiry = _Expiry(total_bytes=survey.remote_bytes, chosen=chosen)
         step = self._sizes.first_step
         while not expiry.ended:
             page = {**values, "page_size": step}
             rows = await EXPIRY.rows(connection, {**page, **expiry.parameters()})
-            expiry.go_on(rows, step)
+            expiry.add_page(rows, step)
             step = min(self._sizes.page, step * _EXPIRY_GROWTH)
         return chosen, survey.remote_bytes, expiry.moved_to
 
 
-def _later(offset: int, found: int | None) -> int:
+def _max_offset(offset: int, found: int | None) -> int:
     return offset if found is None else max(offset, found)
 
 

@@ -102,9 +102,11 @@ def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMet
     )
 
 
-def gone_segment_row(gone: Mapping[str, Any], changing: Mapping[str, Any]) -> dict[str, Any]:
-    """Rebuilds a deleted segment's row from its JSON in the history, as of one event."""
-    return {**gone, "segment_id": uuid.UUID(gone["segment_id"]), **changing}
+def segment_at_event(tip: TopicIdPartition, event: Columns) -> RemoteLogSegmentMetadata:
+    """Returns a segment as it was after a history event, whose `segment` column has the segment's row as JSON."""
+    changed = {name: event[name] for name in ("broker_id", "event_timestamp_ms", "custom_metadata")}
+    changed |= {"segment_id": uuid.UUID(event["segment"]["segment_id"]), "state": event["to_state"]}
+    return segment_from_row(tip, event["segment"] | changed)
 
 
 def _rewrite_json(rewrite: SegmentRewrite) -> str:

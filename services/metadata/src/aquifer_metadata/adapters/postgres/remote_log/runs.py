@@ -9,7 +9,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.segment_lifecycle import partition_gone
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.state import RemotePartitionDeleteState
-from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -63,8 +62,8 @@ LEFT JOIN remote_log_segment s ON s.segment_id = r.segment_id
 ORDER BY q.number, r.first_offset
 """)
 
-_MOST_AT_ONCE: Final = 1
-_MOST_TOGETHER: Final = 64
+
+_MAX_BATCH_SIZE: Final = 64
 _NO_SEGMENT: Final = SegmentRun(segments=(), may_have_transactions=False)
 
 
@@ -83,9 +82,9 @@ class RemoteLogRuns:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._batcher: RequestBatcher[RunRequest, list[Sequence[Any]]] = RequestBatcher(
-            self._ask,
-            most_at_once=_MOST_AT_ONCE,
-            most_together=_MOST_TOGETHER,
+            self._query,
+            most_at_once=1,
+            most_together=_MAX_BATCH_SIZE,
             # A value that the driver rejects affects one request; a database failure affects the
             # whole batch.
             is_of_one=lambda error: not isinstance(error, AquiferError),
@@ -113,24 +112,21 @@ class RemoteLogRuns:
             may_have_transactions=has_transactions,
         )
 
-    async def _ask(self, questions: Sequence[RunRequest]) -> list[list[Sequence[Any]]]:
-        values = run_values(questions)
+    async def _query(self, requests: Sequence[RunRequest]) -> list[list[Sequence[Any]]]:
+        values = run_values(requests)
 
-        async def work(connection: AsyncConnection) -> list[Sequence[Any]]:
-            return await RUNS.rows(connection, values)
-
-        answers: list[list[Sequence[Any]]] = [[] for _ in questions]
-        for row in await self._database.read(work):
+        answers: list[list[Sequence[Any]]] = [[] for _ in requests]
+        for row in await self._database.read(lambda connection: RUNS.rows(connection, values)):
             answers[row[0] - 1].append(row)
         return answers
 
 
-def run_values(questions: Sequence[RunRequest]) -> dict[str, Any]:
+def run_values(requests: Sequence[RunRequest]) -> dict[str, Any]:
     """Parameters of `RUNS`."""
     return {
-        "topic_ids": [partition_key(question.tip).topic_id for question in questions],
-        "partitions": [question.tip.partition for question in questions],
-        "leader_epochs": [question.leader_epoch for question in questions],
-        "offsets": [question.offset for question in questions],
-        "max_bytes": [question.max_bytes for question in questions],
+        "topic_ids": [partition_key(request.tip).topic_id for request in requests],
+        "partitions": [request.tip.partition for request in requests],
+        "leader_epochs": [request.leader_epoch for request in requests],
+        "offsets": [request.offset for request in requests],
+        "max_bytes": [request.max_bytes for request in requests],
     }

@@ -7,7 +7,6 @@ from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, Partition
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -60,10 +59,7 @@ class RemoteLogSummaries:
             )
         values = summary_values(partitions)
 
-        async def work(connection: AsyncConnection) -> list[Sequence[Any]]:
-            return await SUMMARIES.rows(connection, values)
-
-        rows = await self._database.read(work)
+        rows = await self._database.read(lambda connection: SUMMARIES.rows(connection, values))
         return [
             None if row[0] == known else _summary(row)
             for row, (_, known) in zip(rows, partitions, strict=True)

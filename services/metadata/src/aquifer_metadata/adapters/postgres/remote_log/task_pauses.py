@@ -66,7 +66,7 @@ class SqlTaskPauses:
         """See `TaskPauses.list_task_pauses`; page by page."""
         after: dict[str, Any] = {"topic": "", "topic_id": _NO_ID, "partition": _WHOLE}
         while True:
-            page = await self._page(after)
+            page = await self._database.mappings(_PAGE, after | {"page_size": self._page_size})
             for row in page:
                 yield _pause(row)
             if len(page) < self._page_size:
@@ -92,14 +92,6 @@ class SqlTaskPauses:
                 TASK_PAUSES.check(await connection.scalar(_SIZE))
 
         await self._database.write(work)
-
-    async def _page(self, after: dict[str, Any]) -> list[Columns]:
-        values = after | {"page_size": self._page_size}
-
-        async def work(connection: AsyncConnection) -> list[Columns]:
-            return list((await connection.execute(_PAGE, values)).mappings())
-
-        return await self._database.read(work)
 
 
 def _key(target: PauseTarget) -> tuple[str, uuid.UUID, int]:

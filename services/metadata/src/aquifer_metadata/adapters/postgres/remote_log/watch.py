@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -11,7 +11,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import PartitionChange
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import (
     ChangeSignal,
@@ -23,8 +22,8 @@ from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     SEGMENT_COLUMNS,
     Columns,
-    gone_segment_row,
     partition_key,
+    segment_at_event,
     segment_from_row,
 )
 
@@ -147,14 +146,9 @@ class RemoteLogWatch:
 
     async def _rows(
         self, statement: Any, tip: TopicIdPartition, **parameters: Any
-    ) -> list[Columns]:
-        values = partition_key(tip).values | parameters
-
-        async def work(connection: AsyncConnection) -> list[Columns]:
-            return list((await connection.execute(statement, values)).mappings())
-
+    ) -> Sequence[Columns]:
         async with self._reads:
-            return await self._database.read(work)
+            return await self._database.mappings(statement, partition_key(tip).values | parameters)
 
 
 def _change(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
@@ -163,14 +157,7 @@ def _change(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
         return _partition_change(row)
     if row["segment"] is None:
         return None
-    changing = {
-        "state": row["to_state"],
-        "broker_id": row["broker_id"],
-        "event_timestamp_ms": row["event_timestamp_ms"],
-        "custom_metadata": row["custom_metadata"],
-    }
-    segment = segment_from_row(tip, gone_segment_row(row["segment"], changing))
-    return PartitionChange(version=row["version"], segment=segment)
+    return PartitionChange(version=row["version"], segment=segment_at_event(tip, row))
 
 
 def _partition_change(row: Columns) -> PartitionChange:

@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
-from aquifer_metadata.adapters.postgres.remote_log import fast_writes as plain
+from aquifer_metadata.adapters.postgres.remote_log import fast_writes
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
@@ -51,14 +51,14 @@ class RemoteLogWrites:
         self._signal = signal
         self._clock = clock
         self._trace_id = trace_id
-        self._fast_path = plain.FastPath(database)
+        self._fast_path = fast_writes.FastPath(database)
         self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
-        if not metadata.rewrite and await self._is_done(
-            plain.add_values(metadata), tip, leader_epoch
+        if not metadata.rewrite and await self._try_fast_path(
+            fast_writes.add_values(metadata), tip, leader_epoch
         ):
             return
         values = segment_values(metadata) | self._origin(leader_epoch) | {"reason": "copy started"}
@@ -81,8 +81,8 @@ class RemoteLogWrites:
         segment_id = update.segment_id
         tip = segment_id.topic_id_partition
         lifecycle.check_update_target(update)
-        if plain.is_plain_finish(update) and await self._is_done(
-            plain.finish_values(update), tip, leader_epoch
+        if fast_writes.is_plain_finish(update) and await self._try_fast_path(
+            fast_writes.finish_values(update), tip, leader_epoch
         ):
             return
         origin = self._origin(leader_epoch) | {"reason": update.reason}
@@ -142,7 +142,7 @@ class RemoteLogWrites:
 
         await self._write(tip, work)
 
-    async def raise_earliest(
+    async def raise_log_start(
         self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None = None
     ) -> None:
         """See `RemoteLogMetadataManager.update_earliest_log_offset` and `LogStarts.replace_log_start`."""
@@ -165,24 +165,23 @@ class RemoteLogWrites:
 
         await self._write(tip, work)
 
-    async def see_leaders(self, leaders: Mapping[TopicIdPartition, int]) -> None:
+    async def fence_older_leaders(self, leaders: Mapping[TopicIdPartition, int]) -> None:
         """Fences older leaders, locking rows in a fixed order to avoid deadlocks."""
         rows = [
             {**partition_key(tip).values, "topic": tip.topic, "leader_epoch": leaders[tip]}
             for tip in sorted(leaders)
         ]
 
-        async def work(connection: AsyncConnection) -> None:
-            await connection.execute(statements.SEE_LEADERS, rows)
-
         if rows:
-            await self._database.write(work)
+            await self._database.write(
+                lambda connection: connection.execute(statements.SEE_LEADERS, rows)
+            )
 
-    async def _is_done(
+    async def _try_fast_path(
         self, values: dict[str, Any], tip: TopicIdPartition, leader_epoch: int | None
     ) -> bool:
         """Tries the single-statement path; False if it did not apply and changed nothing."""
-        values |= plain.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
+        values |= fast_writes.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
         async with self._turns.hold(partition_key(tip)):
             done = await self._fast_path.has_effect(values)

@@ -81,8 +81,8 @@ async def append_finished(
     key = partition_key(where).values
     ids = {segment_uuid(segment.segment_id) for segment in segments}
     if len(ids) < len(segments) or any(
-        two.topic_id_partition != where or two.start_offset <= one.end_offset
-        for one, two in pairwise(segments)
+        later.topic_id_partition != where or later.start_offset <= earlier.end_offset
+        for earlier, later in pairwise(segments)
     ):
         return False
     if not await connection.scalar(_IS_RESERVED, key):

@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
@@ -10,7 +10,7 @@ from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, delete, exists, func, select, text
+from sqlalchemy import delete, exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -80,7 +80,7 @@ _FATES: Final = text("""
 SELECT id, EXISTS (SELECT FROM deleted_topic WHERE topic_id = id) AS is_kept FROM unnest(CAST(:topic_ids AS uuid[])) id
 WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = id)
 """)
-# A row of a topic that exists is left by a process of an earlier release, or by a rebuild that has found the topic alive.
+# A row of a topic that exists is left by a process of an earlier release, or by a rebuild that has fields the topic alive.
 _DUE: Final = text(f"""
 SELECT topic_id FROM deleted_topic d WHERE NOT {DELETION_SUSPENDED}
   AND (kept_until_ms <= least(:now_ms, {DATABASE_NOW_MS}) OR EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id))
@@ -115,15 +115,12 @@ class SqlTrashStore:
         partition = segment_id.topic_id_partition
         values = partition_key(partition).values | {"segment_id": segment_uuid(segment_id)}
 
-        async def work(connection: AsyncConnection) -> dict[str, Any]:
-            if (row := (await connection.execute(_SEGMENT, values)).one_or_none()) is None:
-                raise change_log.not_initialized()
-            return row._asdict()
-
-        found = await self._database.read(work)
-        cluster_id = found.pop("cluster_id")
-        grace_ms = self._policy.cluster_grace_ms(by_default=found.pop("trash_by_default"))
-        segment = DeletedSegment(topic=partition.topic, **found)
+        if not (rows := await self._database.rows(_SEGMENT, values)):
+            raise change_log.not_initialized()
+        fields = rows[0]._asdict()
+        cluster_id = fields.pop("cluster_id")
+        grace_ms = self._policy.cluster_grace_ms(by_default=fields.pop("trash_by_default"))
+        segment = DeletedSegment(topic=partition.topic, **fields)
         return Disposal(
             keep_ms=trash.keep_ms(segment, self._policy, grace_ms),
             reason=trash.reason_of(segment),
@@ -136,10 +133,7 @@ class SqlTrashStore:
     ) -> AsyncIterator[Sequence[DeletedTopic]]:
         values = {"name": name, "with_sizes": with_sizes, "after": uuid.UUID(int=0)}
 
-        async def work(connection: AsyncConnection) -> Sequence[Row[*tuple[Any, ...]]]:
-            return (await connection.execute(_TOPICS, values)).all()
-
-        while rows := await self._database.read(work):
+        while rows := await self._database.rows(_TOPICS, values):
             yield [
                 DeletedTopic(
                     str(from_uuid(topic_id)), str(from_uuid(source)) if source else "", *rest

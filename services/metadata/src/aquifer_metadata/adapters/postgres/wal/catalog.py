@@ -16,7 +16,7 @@ from aquifer_core.cluster_metadata.wal import (
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
-from sqlalchemy import Row, TextClause, text
+from sqlalchemy import Row, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
@@ -103,26 +103,30 @@ class SqlWalCatalog:
     async def add(self, file: WalFile) -> None:
         if not file.partitions:
             raise InvalidRequestError(f"WAL file {file.id} must list its partitions")
-        await self._write(
+        await self._database.execute(
             _ADD,
-            epoch=file.id.epoch,
-            name=str(file.id),
-            size_bytes=file.size_bytes,
-            created_ms=file.created_ms,
-            topic_ids=[to_uuid(partition.topic_id) for partition in file.partitions],
-            partitions=[partition.partition for partition in file.partitions],
-            topics=[partition.topic for partition in file.partitions],
+            {
+                "epoch": file.id.epoch,
+                "name": str(file.id),
+                "size_bytes": file.size_bytes,
+                "created_ms": file.created_ms,
+                "topic_ids": [to_uuid(partition.topic_id) for partition in file.partitions],
+                "partitions": [partition.partition for partition in file.partitions],
+                "topics": [partition.topic for partition in file.partitions],
+            },
         )
 
     async def summary(self) -> WalSummary:
-        (row,) = await self._read(_SUMMARY)
+        (row,) = await self._database.rows(_SUMMARY)
         return WalSummary(**row._asdict())
 
     async def files(
         self, *, deletable: bool = False, with_pins: bool = False
     ) -> AsyncIterator[WalFile]:
         after = {"epoch": -1, "name": ""}
-        while page := await self._read(_FILES, deletable=deletable, with_pins=with_pins, **after):
+        while page := await self._database.rows(
+            _FILES, {"deletable": deletable, "with_pins": with_pins, **after}
+        ):
             for row in page:
                 ids = map(from_uuid, row.topic_ids or ())
                 pins = map(TopicIdPartition, ids, row.topics or (), row.partitions or ())
@@ -145,7 +149,7 @@ class SqlWalCatalog:
                 oldest_age_ms=row.oldest_age_ms,
                 reason=pin_reason(row),
             )
-            for row in await self._read(_PINS)
+            for row in await self._database.rows(_PINS)
         ]
 
     async def apply(self, report: WalReport) -> None:
@@ -164,7 +168,9 @@ class SqlWalCatalog:
         await self._database.write(work)
 
     async def remove(self, files: Sequence[WalFileId]) -> None:
-        await self._write(_REMOVE, epochs=[f.epoch for f in files], names=list(map(str, files)))
+        await self._database.execute(
+            _REMOVE, {"epochs": [f.epoch for f in files], "names": list(map(str, files))}
+        )
 
     async def release_topic(self, topic_id: KafkaUuid) -> int:
         key = {"topic_id": to_uuid(topic_id)}
@@ -181,20 +187,11 @@ class SqlWalCatalog:
 
     async def release_deleted_topics(self) -> None:
         """Releases the pins of topics whose deletion is recorded and can no longer be undone."""
-        await self._write(_RELEASE_DELETED)
+        await self._database.execute(_RELEASE_DELETED)
 
     async def release_converted_topics(self) -> None:
         """Releases the pins that topics had before they became coordinated."""
-        await self._write(_RELEASE_CONVERTED)
-
-    async def _read(self, query: TextClause, **values: object) -> Sequence[Row[Any]]:
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
-            return (await connection.execute(query, values)).all()
-
-        return await self._database.read(work)
-
-    async def _write(self, statement: TextClause, **values: object) -> None:
-        await self._database.write(lambda connection: connection.execute(statement, values))
+        await self._database.execute(_RELEASE_CONVERTED)
 
 
 def pin_reason(row: Row[Any]) -> PinReason:

@@ -23,9 +23,7 @@ _DUE: Final = select((cluster.c.wal_epoch < change_log.CURRENT_WAL_EPOCH) & _IN_
 async def set_epoch_length(database: Database, epoch_ms: int) -> None:
     """Sets the length of future epochs for all metadata replicas."""
     statement = update(cluster).where(cluster.c.wal_epoch_ms != epoch_ms)
-    await database.write(
-        lambda connection: connection.execute(statement.values(wal_epoch_ms=epoch_ms))
-    )
+    await database.execute(statement.values(wal_epoch_ms=epoch_ms))
 
 
 async def tick(database: Database, signal: ChangeSignal) -> None:
