@@ -13,15 +13,15 @@ class DatabaseSettings(Group):
     """PostgreSQL connection options."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
-    """libpq connection string: postgresql://user:password@host:port/database?option=value, or key=value pairs."""
+    """A libpq connection string, as a postgresql:// URL or as key=value pairs."""
     pooling: Literal["auto", "session", "transaction"] = "auto"
-    """`transaction` keeps no state in server sessions, as a transaction pooler requires; `auto` chooses it when it detects a pooler."""
+    """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
     pool_size: PositiveInt = 16
     """Maximum pooled connections; one more listens for notifications."""
     pool_wait_s: PositiveFloat = 5.0
     """Maximum wait for a free connection."""
     connect_timeout_s: PositiveInt = 3
-    """Longest time to connect."""
+    """Connection timeout."""
     statement_timeout_ms: PositiveInt = 10_000
     """Timeout of a statement and of an idle transaction."""
     lock_timeout_ms: PositiveInt = 5_000
@@ -38,7 +38,7 @@ class ClusterSettings(Group):
     """Cluster management settings."""
 
     broker_lease_ms: PositiveInt = 9_000
-    """A broker that has not renewed its lease for this long loses its leadership. Unless this is set, stateless brokers get 7000, and renew every second."""
+    """A broker loses its leadership after this long without a heartbeat. If unset, stateless brokers get 7000."""
     lease_check_interval_s: PositiveFloat = 0.5
     """Interval between checks for expired leases."""
     watch_poll_s: PositiveFloat = 0.2
@@ -46,15 +46,15 @@ class ClusterSettings(Group):
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum interval between messages of a cluster watch."""
     default_partitions: PositiveInt | None = None
-    """Overrides the brokers' `num.partitions`. Kafka clients of a broker with a disk get at least its value."""
+    """Overrides the brokers' `num.partitions`. A broker with a disk still applies its own value if that is higher."""
     default_replication_factor: PositiveInt | None = None
-    """Overrides the brokers' `default.replication.factor`. Kafka clients of a broker with a disk get at least its value."""
+    """Overrides the brokers' `default.replication.factor`. A broker with a disk still applies its own value if that is higher."""
     max_replication_factor: PositiveInt | None = None
-    """Highest replication factor accepted. Leave it unset until every broker is upgraded: a value above 1 also admits brokers that cannot replicate."""
+    """Highest replication factor accepted. A value above 1 also admits 0.1.0 brokers, which cannot replicate."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
     wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)
-    """Length of a WAL epoch; use the same on every replica. A WAL file can be committed for two to three epochs, and deleted only after that."""
+    """Length of a WAL epoch, which must be equal on all replicas. A WAL file can be committed for two to three epochs."""
 
     @model_validator(mode="after")
     def _the_default_is_not_refused(self) -> Self:
@@ -78,7 +78,7 @@ class RemoteLogSettings(Group):
     """Segment metadata settings."""
 
     watch_poll_s: PositiveFloat = 1.0
-    """Interval of the poll for missed notifications, shared by all watches."""
+    """Interval at which watches poll for missed notifications."""
     page_size: int = Field(default=500, ge=1, le=500)
     """Page size of segment listings."""
     forget_batch: PositiveInt = 1_000
@@ -86,9 +86,9 @@ class RemoteLogSettings(Group):
     forget_interval_s: PositiveFloat = 60.0
     """Interval between checks for deleted partitions to purge."""
     undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
-    """How long deleted topics and remote segments stay in the trash; 0 makes deletions final. Unset, it is 24 hours, but 0 in a cluster that is older than the trash."""
+    """How long deleted data stays in the trash; 0 disables the trash. Unset, it is 24 hours, or 0 in a cluster from 0.4.0 or earlier."""
     final_deletion_topics: re.Pattern[str] | None = None
-    """A regular expression for the whole names of topics that skip the trash. It is for Apache Kafka, which has no `aquifer.trash.enable`."""
+    """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it in place of `aquifer.trash.enable`."""
     history_days: PositiveInt = 90
     """Retention of segment history. Entries that describe the current state are always kept."""
     prune_batch: PositiveInt = 1_000

@@ -27,7 +27,7 @@ class StorageProbe:
             with untraced():
                 cause = await self._cause()
         except AquiferError as error:
-            # A storage service of release 0.3.0 or earlier denies this call to a coordinator.
+            # A storage service of release 0.3.0 denies this call to a coordinator.
             cause = "" if error.reason is ErrorReason.PERMISSION_DENIED else error.message
         self.problem = cause and f"it cannot use the storage service: {cause}"
 

@@ -6,7 +6,7 @@ from aquifer_core.cluster_metadata.access import AccessStore
 
 
 class AccessSummary(NamedTuple):
-    """The state without its entries."""
+    """Whether access is suspended, and the numbers of ACLs and credentials."""
 
     suspended: bool
     acls: int
@@ -14,7 +14,7 @@ class AccessSummary(NamedTuple):
 
 
 class ManagedAccessStore(AccessStore, Protocol):
-    """Adds the operators' operations."""
+    """An `AccessStore` with the operations that only operators use."""
 
     async def describe(self) -> AccessSummary:
         """Summarizes the state."""

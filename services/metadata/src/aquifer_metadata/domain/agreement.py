@@ -1,4 +1,4 @@
-"""When a default that deletes records changes for the cluster.
+"""Decides when the cluster adopts a new default for a config that deletes records.
 
 All registered brokers must have the new value. That is not enough, because the stateless brokers that had the old one leave no
 registration behind when they crash or restart: the change must also be harmless, or deliberate.
@@ -22,9 +22,9 @@ class Trigger:
     """Why the defaults are compared.
 
     Attributes:
-        edited: The keys that a registered broker's settings have just changed.
-        is_awaited: The last change of the brokers was orderly, so the wait for `has_waited` is running.
-        has_waited: It has ended.
+        edited: The keys that an operator has just changed on a registered broker.
+        is_awaited: The last broker came or left in an orderly way, which started a waiting time.
+        has_waited: That waiting time has ended.
     """
 
     edited: Collection[str] = ()
@@ -42,7 +42,7 @@ def values_of(key: str, brokers: BrokerDefaults) -> dict[int, str]:
 
 
 def edited_keys(before: BrokerDefaults, after: BrokerDefaults) -> list[str]:
-    """The keys that a broker of `before` states differently now."""
+    """Returns the keys whose value has changed on a broker that is in both."""
     return [
         key
         for key in DELETING_KEYS
@@ -61,7 +61,7 @@ def agree(
     *,
     is_relied_on: bool,
 ) -> ClusterDefault | None:
-    """The cluster's default from now on; None until a broker has named one."""
+    """Returns the cluster's new default for a key; None until a broker has reported one."""
     if not (values := values_of(key, brokers)):
         return current and ClusterDefault(key=key, value=current.value)
     distinct = sorted(set(values.values()))

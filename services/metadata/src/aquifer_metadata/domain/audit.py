@@ -9,7 +9,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 
 class StoredOffsets(NamedTuple):
-    """See the message of this name."""
+    """The offsets of a partition that segments and the journal hold; see the message of this name."""
 
     topic_id_partition: TopicIdPartition
     log_start_offset: int | None
@@ -20,7 +20,7 @@ class StoredOffsets(NamedTuple):
 
 
 class StoredBounds(NamedTuple):
-    """See the message `KnownBounds`."""
+    """A log's last known bounds, with the version of their row."""
 
     topic_id: KafkaUuid
     partition: int
@@ -29,7 +29,7 @@ class StoredBounds(NamedTuple):
 
 
 class DeclaredStart(NamedTuple):
-    """See the message `LogStart`."""
+    """An offset up to which a log's start is about to rise on purpose."""
 
     topic_id: KafkaUuid
     partition: int
@@ -37,7 +37,7 @@ class DeclaredStart(NamedTuple):
 
 
 class EarlyDeletion(NamedTuple):
-    """See the message of this name."""
+    """The offsets of segments that were deleted well before their retention time. The end is exclusive."""
 
     topic_id: KafkaUuid
     partition: int
@@ -46,10 +46,10 @@ class EarlyDeletion(NamedTuple):
 
 
 class AuditStore(Protocol):
-    """Errors are those of the matching RPCs."""
+    """Stores gaps and known log bounds for the audit. Errors are those of the matching RPCs."""
 
     def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
-        """Pages of the partitions of a topic name, or of all."""
+        """Yields pages of stored offsets, for one topic or, with an empty name, for all."""
 
     async def revise(
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
@@ -59,13 +59,13 @@ class AuditStore(Protocol):
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
     ) -> None:
-        """Records gaps as accepted, and ends the losses in the bounds of some partitions."""
+        """Records gaps as accepted, and also accepts the losses in the known bounds of `moved_partitions`."""
 
     def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
-        """Pages of the partitions of a topic name, or of all."""
+        """Yields pages of known bounds, for one topic or, with an empty name, for all."""
 
     async def record_bounds(self, bounds: Sequence[StoredBounds]) -> Sequence[StoredBounds]:
-        """Replaces those whose version is current. Returns the partitions that have losses afterwards."""
+        """Replaces the bounds whose version is current, and returns the partitions that have losses afterwards."""
 
     async def declare_starts(self, starts: Sequence[DeclaredStart]) -> None:
         """Raises the offsets up to which log starts may rise."""
@@ -73,4 +73,4 @@ class AuditStore(Protocol):
     async def early_deletions(
         self, retention_ms: Mapping[KafkaUuid, int]
     ) -> Sequence[EarlyDeletion]:
-        """Of the topics whose retention times are given."""
+        """Returns the segments that were deleted well before their retention time, which is given by topic id."""

@@ -29,7 +29,7 @@ class BrokerDefaults:
         static: Mapping[int, Mapping[str, str] | None],
         dynamic: Mapping[str, Mapping[str, str]],
     ) -> None:
-        """Initialize.
+        """Combines each broker's file with the dynamic configs.
 
         Args:
             static: Properties from each broker's file; None for a release that does not send them.
@@ -42,9 +42,9 @@ class BrokerDefaults:
             for broker_id, properties in sorted(static.items())
             if properties is not None
         }
-        """For each broker that sends its file, the defaults that its settings name."""
+        """The topic defaults that each broker sets explicitly, for the brokers that report their file."""
         self.shared = _parsed(None, shared)
-        """Those that the dynamic settings of all brokers name."""
+        """The topic defaults that the cluster-wide dynamic config sets."""
         # The first broker stands for all that have the same defaults.
         self._defaults = {} if static else {"all brokers": _parsed(None, shared)}
         for broker_id, properties in sorted(static.items()):
@@ -80,7 +80,7 @@ class BrokerDefaults:
     def made_explicit(
         self, changes: Sequence[ConfigChange], before: Mapping[str, str]
     ) -> list[ConfigChange]:
-        """The changes, so that an APPEND or SUBTRACT on an unset `cleanup.policy` starts from its default.
+        """Prepends the default `cleanup.policy` to the changes, if they APPEND to or SUBTRACT from an unset one.
 
         Raises:
             InvalidConfigurationError: The brokers have different defaults.
@@ -104,7 +104,7 @@ class BrokerDefaults:
 
 
 def _parsed(static: Mapping[str, str] | None, *dynamic: Mapping[str, str]) -> dict[str, Any]:
-    """Without the broker's file, a default that is not set dynamically is unknown and left out."""
+    """Parses a broker's topic defaults. Without its file, a default that is not set dynamically is unknown and left out."""
     properties: dict[str, str] = {}
     for source in (static or {}, *dynamic):
         for name in source.keys() & DEFAULT_PROPERTIES:

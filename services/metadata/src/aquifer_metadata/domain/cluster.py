@@ -17,7 +17,7 @@ class TopicResults:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RenewedLease:
-    """A lease renewed, and the version of the cluster metadata then."""
+    """A renewed lease, and the current version of the cluster metadata."""
 
     lease_ms: int
     version: int

@@ -16,7 +16,7 @@ def check_coordinator(
 
     Args:
         coordination: the identity that the coordinator sent.
-        live_epoch: of the broker's registration, None when it has no lease.
+        live_epoch: the epoch of the broker's registration, None when it has no lease.
         newest_epoch: the highest broker epoch ever issued; an epoch is the cluster version of its
             registration.
 

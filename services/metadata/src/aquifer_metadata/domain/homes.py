@@ -1,8 +1,8 @@
-"""Homes of coordinated partitions.
+"""Chooses the home of each coordinated partition: the broker that clients see as its leader.
 
-A home is a partition's only replica and its leader, and holds nothing that another broker could not
+A home is listed as the partition's only replica, and holds nothing that another broker could not
 fetch. None of the election rules apply. `offline_replicas` names the live brokers that had no
-working log directory for the partition; they are no homes until they have registered anew.
+working log directory for the partition; they cannot be homes until they have registered again.
 """
 
 from collections import Counter
@@ -38,7 +38,7 @@ def created(
     present: Iterable[PartitionInfo],
     load: Mapping[int, int],
 ) -> tuple[PartitionInfo, ...]:
-    """New partitions of a topic, beside its `present` ones. `load` counts the homes of all topics by broker.
+    """Places new partitions of a topic beside its `present` ones. `load` counts the homes of all topics by broker.
 
     Raises:
         InvalidConfigurationError: A live broker cannot serve coordinated topics, or none is alive.
@@ -68,7 +68,7 @@ def rehomed(
     *,
     registered: int | None = None,
 ) -> dict[_Topic, list[PartitionInfo]]:
-    """All coordinated partitions, spread over the `able` brokers with few moves.
+    """Spreads all coordinated partitions over the `able` brokers, with few moves.
 
     The brokers' shares differ by at most one partition, in each topic and in total. A home that has
     just `registered` gets a new leader epoch too, because its previous process may still be running.
@@ -97,12 +97,12 @@ def rehomed(
 
 
 def converted(partition: PartitionInfo) -> PartitionInfo:
-    """A replicated partition that has become coordinated. Its leader is the first home, in a new epoch."""
+    """Returns a replicated partition as a coordinated one. Its leader is the first home, in a new epoch."""
     return _at(partition, partition.leader, (), is_new_process=True)
 
 
 def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) -> PartitionInfo:
-    """After a broker has reported its copy. Only a failed log directory matters; `rehomed` must follow."""
+    """Applies a broker's report on the partition. Only a failed log directory matters; call `rehomed` afterwards."""
     is_current = (broker_id, report.leader_epoch) == (partition.leader, partition.leader_epoch)
     if not (report.offline and is_current):
         return partition
@@ -110,7 +110,7 @@ def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) ->
 
 
 def elected(partition: PartitionInfo) -> PartitionInfo:
-    """After an election of any type, which has nothing to choose from.
+    """Applies an election of any type, which changes nothing because there is only one candidate.
 
     Raises:
         NotLeaderError: The partition has no home.
@@ -124,10 +124,10 @@ def elected(partition: PartitionInfo) -> PartitionInfo:
 
 
 def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionInfo:
-    """After a reassignment to its present home, or the cancellation of one.
+    """Accepts a reassignment to the present home, or a cancellation. Neither changes anything.
 
     Raises:
-        InvalidRequestError: The target is another (INVALID_REPLICATION_FACTOR).
+        InvalidRequestError: The target is another broker (INVALID_REPLICATION_FACTOR).
     """
     if target not in ((), partition.replicas):
         raise InvalidRequestError(
@@ -141,7 +141,7 @@ def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionIn
 def _at(
     partition: PartitionInfo, home: int, offline: tuple[int, ...], *, is_new_process: bool = False
 ) -> PartitionInfo:
-    """Without a home it keeps the last one as its replica, since clients expect at least one."""
+    """Moves a partition to a home. With NO_LEADER the last home stays its replica, since clients expect at least one."""
     replicas = partition.replicas if home == NO_LEADER else (home,)
     after = PartitionInfo(
         partition=partition.partition,
@@ -186,7 +186,7 @@ class _Shares:
 
 
 def _balance(topics: Iterable[list[int]], able: Sequence[int]) -> None:
-    """Changes the lists, which hold the home of each partition of a topic."""
+    """Evens out the homes in place. Each list holds the home of every partition of one topic."""
     brokers = dict.fromkeys(able)
     total: Counter[int] = Counter()
     shares = [_Shares(homes, total) for homes in topics]

@@ -15,7 +15,7 @@ class StoredReport(NamedTuple):
 
 
 class KafkaTopic(NamedTuple):
-    """The fields of the message `KafkaTopic`."""
+    """A topic of Apache Kafka that has remote segments; see the message `KafkaTopic`."""
 
     topic_id: str
     name: str
@@ -27,7 +27,7 @@ class KafkaTopic(NamedTuple):
 
 
 class LedPartition(NamedTuple):
-    """What read replicas need of a `ReportedLog`; `latest_epochs` has pairs of epoch and start offset."""
+    """A leader's reported log, as far as read replicas need it. `latest_epochs` has pairs of epoch and start offset."""
 
     topic_id: KafkaUuid
     partition: int
@@ -54,10 +54,13 @@ class KafkaClusters(Protocol):
         """Claims the topics without an owner, and returns the other clusters that own the rest."""
 
     def reports(self) -> AsyncIterator[StoredReport]:
-        """By cluster id and broker id."""
+        """Yields every broker's last report, sorted by cluster id and broker id."""
 
     def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
         """Pages of the topics with segments; an empty name selects all."""
 
     async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
-        """Returns the brokers that had a report, and the number of released topics."""
+        """Removes the report of a broker, or all reports and claims of a cluster.
+
+        Returns those brokers and the number of released topics.
+        """

@@ -42,7 +42,7 @@ def created(number: int, replicas: tuple[int, ...], live: Collection[int]) -> Pa
 
 
 def recovering(partition: PartitionInfo) -> PartitionInfo:
-    """A partition whose ISR is unknown, so that all replicas' logs must be compared."""
+    """Marks a partition's ISR as unknown, so that all replicas' logs are compared before the next election."""
     if len(partition.replicas) == 1:
         return partition
     return replace(
@@ -53,7 +53,7 @@ def recovering(partition: PartitionInfo) -> PartitionInfo:
 def registered(
     partition: PartitionInfo, broker_id: int, live: Collection[int], *, intact: bool, unclean: bool
 ) -> PartitionInfo:
-    """After a broker has registered; `intact` says that it has lost no record.
+    """Applies a broker's registration; `intact` says that the broker has lost no record.
 
     If it leads again it gets a new leader epoch, because its previous process may still be running.
     """
@@ -68,7 +68,7 @@ def registered(
 def fenced(
     partition: PartitionInfo, broker_ids: Collection[int], live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """After brokers have lost or given up their leases."""
+    """Takes leadership and ISR membership from brokers that have lost or given up their leases."""
     after = _withdrawn(partition, broker_ids, live, intact=True)
     return _versioned(partition, _with_leader(after, live, unclean=unclean))
 
@@ -81,7 +81,7 @@ def reported(
     *,
     unclean: bool,
 ) -> PartitionInfo:
-    """After a live broker has reported the state of its replica."""
+    """Applies a live broker's report on its replica."""
     if broker_id not in partition.replicas or report.leader_epoch != partition.leader_epoch:
         return partition
     offline = set(partition.offline_replicas) - {broker_id}
@@ -106,12 +106,12 @@ def reported(
 def reconfigured(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """After the topic's `unclean.leader.election.enable` has changed."""
+    """Holds the election that a change of `unclean.leader.election.enable` may allow."""
     return _versioned(partition, _with_leader(partition, live, unclean=unclean))
 
 
 def elected(partition: PartitionInfo, live: Collection[int], *, unclean: bool) -> PartitionInfo:
-    """Led by the first available ISR member or, with `unclean`, by the best available log.
+    """Elects the first available ISR member or, with `unclean`, the best available log.
 
     Raises:
         NotLeaderError: There is no such replica.
@@ -130,7 +130,7 @@ def elected(partition: PartitionInfo, live: Collection[int], *, unclean: bool) -
 def elected_by_type(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """After Kafka's election of type UNCLEAN, or otherwise PREFERRED.
+    """Applies Kafka's election of type UNCLEAN, or otherwise PREFERRED.
 
     Raises:
         NotLeaderError: No replica is eligible.
@@ -144,7 +144,7 @@ def elected_by_type(
 
 
 def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int]) -> PartitionInfo:
-    """After a leader's ISR change, which may complete a reassignment; `live` maps ids to epochs.
+    """Applies a leader's ISR change, which may complete a reassignment; `live` maps ids to epochs.
 
     Raises:
         NotLeaderError, StaleLeaderEpochError: The caller is not the leader in that epoch.
@@ -176,7 +176,7 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
 def reassigned(
     partition: PartitionInfo, target: tuple[int, ...], live: Collection[int]
 ) -> PartitionInfo:
-    """Moving to other replicas; the old ones stay until the new ones are in sync."""
+    """Starts a move to other replicas; the old ones stay until the new ones are in sync."""
     if target == (partition.target_replicas or partition.replicas):
         return partition
     after = replace(
@@ -189,7 +189,7 @@ def reassigned(
 
 
 def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo:
-    """Back on the replicas it had before an ongoing reassignment.
+    """Cancels an ongoing reassignment, which returns the partition to its original replicas.
 
     Raises:
         InvalidRequestError: Committed records may exist only on the new replicas.

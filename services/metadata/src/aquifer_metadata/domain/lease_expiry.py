@@ -20,7 +20,7 @@ class LeaseExpiryGuard:
         self._may_expire_from_s = 0.0
 
     def may_expire(self, lease_clock_s: float) -> bool:
-        """Call once per round, with the current time of the lease clock."""
+        """Whether overdue leases may be expired now. Call it once per check, with the current time of the lease clock."""
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
         if self._last_check_s is None or self._is_gap(now_s - self._last_check_s, ahead_s):
@@ -29,7 +29,7 @@ class LeaseExpiryGuard:
         return now_s >= self._may_expire_from_s
 
     def interrupted(self) -> None:
-        """Record a failed check: brokers may have been unable to renew too."""
+        """Records a failed check: brokers may have been unable to renew too."""
         self._last_check_s = None
 
     def _is_gap(self, since_last_s: float, ahead_s: float) -> bool:

@@ -20,7 +20,7 @@ _NEXT: Final = {
 
 
 def initial_configs(state: TopicState, replication_factor: int) -> dict[str, str]:
-    """Configs of a new metadata topic. It is flushed because local segments are deleted on its evidence."""
+    """Returns the configs of a new metadata topic. Every record is flushed, because local segments are deleted on its evidence."""
     return _FIXED | {
         STATE_CONFIG: state.value,
         "flush.messages": "1",
@@ -30,13 +30,13 @@ def initial_configs(state: TopicState, replication_factor: int) -> dict[str, str
 
 
 def check_transition(source: TopicState, target: TopicState) -> None:
-    """Raise `InvalidRequestError` for a state change outside the life cycle."""
+    """Raises `InvalidRequestError` for a state change outside the life cycle."""
     if target not in (_NEXT.get(source), TopicState.RETIRED):
         raise InvalidRequestError(f"the metadata topic cannot move from {source} to {target}")
 
 
 def check_protected_configs(before: Mapping[str, str], after: Mapping[str, str]) -> None:
-    """Raise `InvalidConfigurationError` for a change that could lose segment metadata."""
+    """Raises `InvalidConfigurationError` for a change that could lose segment metadata."""
     for key in (STATE_CONFIG, *(_PROTECTED if _is_in_use(before) else ())):
         if before.get(key) != after.get(key):
             raise InvalidConfigurationError(
@@ -65,7 +65,7 @@ class SegmentOwnership(Protocol):
     """Keeps PostgreSQL from answering for segments whose metadata is in the topic."""
 
     async def check(self, partitions: Sequence[TopicIdPartition], *, write: bool) -> None:
-        """Raise `PreconditionError` if the topic owns one of the partitions."""
+        """Raises `PreconditionError` if the topic owns one of the partitions."""
 
 
 class MetadataTopicStore(Protocol):
@@ -75,15 +75,15 @@ class MetadataTopicStore(Protocol):
         """The topic and the live brokers."""
 
     async def create(self, new: NewTopic, *, validate_only: bool) -> None:
-        """Create the topic for a cluster without segments."""
+        """Creates the topic for a cluster without segments."""
 
     async def begin_export(self, new: NewTopic) -> None:
-        """Create the topic as the target of an export."""
+        """Creates the topic as the target of an export."""
 
     async def set_state(
         self, topic_id: KafkaUuid, source: TopicState, target: TopicState, checksum: int | None
     ) -> None:
-        """Compare and set the state."""
+        """Moves the topic from the state `source` to `target`; fails if it is in neither."""
 
     async def deletion(
         self, tip: TopicIdPartition
@@ -96,4 +96,4 @@ class MetadataTopicStore(Protocol):
     async def replace(
         self, topic_id: KafkaUuid, state: TopicState, page: PartitionSnapshot
     ) -> None:
-        """Store a page of a partition's metadata."""
+        """Stores a page of a partition's metadata."""

@@ -11,7 +11,7 @@ from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DefaultCount:
-    """`is_certain` is false without brokers, and if one is of a release that does not report its value."""
+    """A default count. It is not certain without brokers, or if a broker is too old to report its value."""
 
     value: int
     is_certain: bool
@@ -20,10 +20,10 @@ class DefaultCount:
 def default_counts(
     brokers: Collection[BrokerInfo], defaults: BrokerDefaults, overrides: Mapping[str, int | None]
 ) -> dict[str, DefaultCount]:
-    """By broker property: the service's override, or else the highest value of a registered broker.
+    """Returns both defaults by property name: the service's override, or else the highest value of a registered broker.
 
     A broker that omits a setting, or is stopped, thus never costs a topic its replicas. Stateless brokers
-    keep none, so they have no say in the replication factor beside brokers with a disk.
+    keep no replicas, so they decide the replication factor only if no broker has a disk.
     """
 
     def count(key: str, deciding: Collection[BrokerInfo]) -> DefaultCount:

@@ -1,4 +1,4 @@
-"""Notices processes of an earlier release by the calls that they repeat."""
+"""Notices processes of release 0.3.0 or earlier, which do not know rewritten segments, by the calls that they repeat."""
 
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final
@@ -15,7 +15,7 @@ _MAX_CALLERS: Final = 100
 
 
 class OlderProcesses:
-    """Collects them in memory, because a request must not wait for the database on their account."""
+    """Collects older callers in memory, so that recording them does not delay a request."""
 
     def __init__(self, record: Callable[[Collection[str]], Awaitable[None]]) -> None:
         self._record = record
@@ -23,11 +23,11 @@ class OlderProcesses:
 
     @staticmethod
     def watches(method: str) -> bool:
-        """Whether calls of this method are worth a `note`."""
+        """Whether calls of this method should be passed to `note`."""
         return method in _REPEATED_BY
 
     def note(self, method: str, user_agent: str, peer: str) -> None:
-        """Takes a call. Apache Kafka's plugin is not Python, and never uses the segments that are rewritten."""
+        """Remembers the caller if it is an older Python process. Apache Kafka's plugin never uses segments that are rewritten."""
         is_older = "grpc-python" in user_agent and USER_AGENT not in user_agent.split()
         if is_older and len(self._seen) < _MAX_CALLERS:
             host = peer.partition(":")[2].rpartition(":")[0]

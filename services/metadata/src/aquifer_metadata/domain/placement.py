@@ -83,7 +83,7 @@ def spread(
     fixed_followers: bool = False,
     drained: Collection[int] = (),
 ) -> dict[int, tuple[int, ...]]:
-    """Assign replicas of `count` partitions: leaders round-robin, followers shifted each round.
+    """Assigns replicas of `count` partitions: leaders round-robin, followers shifted each round.
 
     Each follower goes to a rack that has the fewest of the partition's replicas.
 

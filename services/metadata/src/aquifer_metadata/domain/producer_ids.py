@@ -6,7 +6,7 @@ MAX_BLOCK = 10_000
 
 
 def check_block_size(count: int) -> int:
-    """The size of a block to reserve.
+    """Returns the requested size of a block, after checking it.
 
     Raises:
         InvalidRequestError: not between 1 and 10000.

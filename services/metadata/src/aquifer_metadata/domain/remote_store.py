@@ -35,7 +35,7 @@ class RemoteStore(Protocol):
     async def bind(
         self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
     ) -> None:
-        """Replace the expected binding, or raise `ConcurrentUpdateError`."""
+        """Replaces the expected binding, or raises `ConcurrentUpdateError`."""
 
     async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
         """The binding, and the id that every caller gets for a new store until that binding changes."""
@@ -44,7 +44,7 @@ class RemoteStore(Protocol):
         """The cluster's identity, and whether it has this topic."""
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
-        """See `AdmitNewCluster`."""
+        """Decides whether a database that was created empty may start a new cluster. See `AdmitNewCluster`."""
 
     async def sample_wal_files(self) -> tuple[str, list[str]]:
         """The cluster id and the names of the newest pinned WAL files."""

@@ -1,4 +1,4 @@
-"""Notices a database that went back, whatever the lost commits held.
+"""Detects that the database has lost commits, as after a failover or the restore of a backup.
 
 After a change, and before it is acknowledged, the service commits a new position. PostgreSQL loses only the newest commits, so a
 database with that position has the change too. This process and its callers remember the newest position, and a database that lacks it
@@ -39,7 +39,7 @@ class History:
         rebuilt_through: Positions up to this number were replaced by a rebuild.
         covers_cluster: No broker, topic or config has changed since `newest`.
         connections: `PositionStore.connections` at the time of the query.
-        is_refused: It is outdated because it is empty beside a used store.
+        is_refused: The database counts as outdated because it is empty, while the store is in use.
     """
 
     cluster: str
@@ -78,7 +78,7 @@ class PositionStore(Protocol):
         """Marks the database as outdated, unless it has the position by now."""
 
     async def complete_segment_rebuild(self) -> None:
-        """See `CompleteSegmentRebuild`."""
+        """Ends the outdated state of a database that serves only Apache Kafka. See `CompleteSegmentRebuild`."""
 
     async def durability_warnings(self) -> Sequence[str]:
         """Settings under which commits can be lost."""
@@ -109,10 +109,10 @@ class RollbackDetector:
         )
 
     async def admit(self, seen: DatabasePosition | None, caller: str) -> None:
-        """Returns if a caller that has seen this position may be served.
+        """Checks that a caller that has seen this position may be served.
 
         Raises:
-            RemoteStorageUnavailableError: It may not (DATABASE_OUTDATED), or PostgreSQL is unavailable.
+            RemoteStorageUnavailableError: The database lacks commits (DATABASE_OUTDATED), or PostgreSQL is unavailable.
         """
         history = self._current()
         if history is None or not (seen is None or self._is_known(seen, history)):
@@ -131,11 +131,11 @@ class RollbackDetector:
                 raise mismatch("metadata service", self.identity, callers)
 
     async def cover_read(self) -> None:
-        """Returns if what was just read came from a database that has not gone back. Usually without a query."""
+        """Checks that what was just read came from a database that has lost no commits. This usually needs no query."""
         await self.admit(None, "")
 
     async def cover_cluster(self) -> None:
-        """As `cover_read`, and `position` then covers the cluster metadata, which also changes without a request."""
+        """Checks the database, and makes `position` cover the cluster metadata, which also changes without a request."""
         if not (await self.verify()).covers_cluster:
             await self.cover_change()
 
@@ -144,11 +144,11 @@ class RollbackDetector:
         await self._advances.answer(None)
 
     async def refresh(self) -> History:
-        """Compares now, and learns the positions of other replicas."""
+        """Compares the database with the known positions now, and learns those of other replicas."""
         return await self._reads.answer(None)
 
     async def verify(self) -> History:
-        """As `refresh`, but raises if the database is outdated."""
+        """Calls `refresh`, and raises if the database is outdated."""
         history = await self.refresh()
         if history.outdated:
             raise _refusal(history.problem)
@@ -196,7 +196,7 @@ class RollbackDetector:
         self.identity = identity_of(history.cluster, history.rebuilt_through)
         if not history.outdated:
             if self.position in seen and not history.contains(self.position):
-                # The database of another cluster. Its callers decide whether that is right.
+                # This is the database of another cluster. The callers' positions decide whether that is right.
                 self.position, self._writer = None, secrets.token_hex(8)
             self._learn(history.newest)
         return [history] * len(asked)
@@ -223,5 +223,5 @@ class RollbackDetector:
 
 
 def _refusal(message: str) -> RemoteStorageUnavailableError:
-    """Unavailable, because every client already treats that as a reason to change nothing."""
+    """Builds DATABASE_OUTDATED as an unavailability, which every client already treats as a reason to change nothing."""
     return RemoteStorageUnavailableError(message, reason=ErrorReason.DATABASE_OUTDATED)

@@ -1,6 +1,6 @@
-"""Keeps Kafka's promise for diskless partitions: whenever a client should use another broker, the leader epoch rises.
+"""Raises a diskless partition's leader epoch whenever clients should use another broker, as Kafka's clients expect.
 
-Some clients ignore a new leader that has the old epoch, or keep their read replica.
+Some clients ignore a new leader that has the old epoch, or keep their preferred replica for fetches (KIP-392).
 """
 
 from collections.abc import Collection
@@ -12,11 +12,11 @@ from aquifer_core.cluster_metadata.zones import by_zone, serving, zone_broker, z
 from aquifer_metadata.domain import leadership
 
 _Zone = tuple[tuple[int, ...], tuple[int, ...]]
-"""The brokers that the clients of one zone and listener could use, and can now."""
+"""The brokers that serve one zone and listener, before and after a change."""
 
 
 class Routing:
-    """Completes the transitions of one transaction, given the brokers before and after it."""
+    """Adjusts the partition changes of one transaction, given the brokers before and after it."""
 
     def __init__(self, before: Collection[BrokerInfo], after: Collection[BrokerInfo]) -> None:
         self._serving = {broker.broker_id for broker in serving(after, coordinated=False)}
@@ -29,7 +29,7 @@ class Routing:
         ]
 
     def coordinated(self, topic: str, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-        """The next state of a coordinated partition."""
+        """Returns `after`, in a new leader epoch if the broker of any zone has changed."""
         if _lacks_signal(before, after) and any(
             zone_broker(topic, before, old) != zone_broker(topic, after, new)
             for old, new in self._changed_zones
@@ -38,7 +38,7 @@ class Routing:
         return after
 
     def leader_based(self, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-        """The next state of a leader-based one. A leader that has withdrawn gives way to an in-sync replica."""
+        """Does the same for a leader-based partition. A leader that has withdrawn gives way to an in-sync replica."""
         if after.leader in self._withdrawn and self._serving.intersection(after.isr):
             return leadership.elected(after, self._serving, unclean=False)
         if _lacks_signal(before, after) and any(

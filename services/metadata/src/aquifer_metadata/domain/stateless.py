@@ -1,4 +1,4 @@
-"""Ids of stateless brokers, and the topics of a cluster that has no others."""
+"""Allocates the ids of stateless brokers, and makes topics coordinated where all brokers are stateless."""
 
 from collections.abc import Collection, Mapping
 from typing import Final
@@ -25,7 +25,7 @@ def check_successor(announced: BrokerInfo, previous: BrokerInfo) -> None:
     """Keeps a stateless broker from taking the id, and so the replicas, of another kind of broker.
 
     Raises:
-        InvalidConfigurationError: It would.
+        InvalidConfigurationError: The id belongs to a broker with a disk.
     """
     if announced.is_stateless and not previous.is_stateless:
         raise InvalidConfigurationError(

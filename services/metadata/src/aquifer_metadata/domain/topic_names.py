@@ -28,13 +28,13 @@ def check_topic_name(name: str) -> None:
 
 def check_new_name(new: NewTopic) -> None:
     """Refuses the names of Kafka's internal topics; see `check_not_reserved`."""
-    # An earlier release may have tiered records under this one name, and its id brings them back.
+    # Release 0.2.0 or earlier may have tiered records under this one name, and its id brings them back.
     if new.name != KRAFT_LOG or new.topic_id is None:
         check_not_reserved(new.name)
 
 
 def collision_name(name: str) -> str:
-    """Equal for names that differ only in '.' and '_', which metrics cannot tell apart."""
+    """Returns a key that is equal for names that differ only in '.' and '_', which metrics cannot tell apart."""
     return name.replace(".", "_")
 
 

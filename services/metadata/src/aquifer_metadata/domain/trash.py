@@ -27,7 +27,7 @@ _REASONS: Final = {
     "scrub": TrashReason.SCRUB,
     "": TrashReason.APACHE_KAFKA,
 }
-"""By the first word of the reason in a segment's history. Apache Kafka gives none."""
+"""Maps the first word of the reason in a segment's history. Apache Kafka gives no reason."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,8 +60,8 @@ class DeletedSegment:
     """What metadata knows of a segment that is being deleted.
 
     Attributes:
-        configs: Those of its topic; None if that is deleted or is Apache Kafka's.
-        reason: From the event that began its deletion; None if there is none.
+        configs: The configs of its topic; None if that is deleted or is Apache Kafka's.
+        reason: The reason of the event that began its deletion; None if there is none.
         is_failed_copy: It was never finished, so no reader has seen it.
         is_released: Its topic is deleted, and has had its time in the trash.
         is_below_start: It ends below the recorded start of its log.
@@ -85,7 +85,7 @@ class DeletedSegment:
 def keep_ms(segment: DeletedSegment, policy: TrashPolicy, grace_ms: int) -> int:
     """Returns how long a segment stays in the trash.
 
-    The inputs of a merge or a compaction do not, because their output was seen in the store. Any other segment of a compacted topic
+    The inputs of a merge or a compaction skip it, because their output was seen in the store. Any other segment of a compacted topic
     leaves by the time at which compaction would have reached a tombstone that it has not seen.
     """
     configs = segment.configs or {}
@@ -120,7 +120,7 @@ def reason_of(segment: DeletedSegment) -> TrashReason:
 
 
 class TrashState(NamedTuple):
-    """The fields of the message `DescribeTrashResponse`."""
+    """The cluster's grace period and where it comes from; see `DescribeTrashResponse`."""
 
     grace_ms: int
     is_chosen: bool
@@ -130,7 +130,7 @@ class TrashState(NamedTuple):
 
 
 class DeletedTopic(NamedTuple):
-    """The fields of the message `DeletedTopic`."""
+    """A topic in the trash; see the message `DeletedTopic`."""
 
     topic_id: str
     restored_from: str
@@ -144,7 +144,7 @@ class DeletedTopic(NamedTuple):
 
 
 class Reservation(NamedTuple):
-    """The fields of the message `ReserveRestoredTopicResponse`."""
+    """The topic id that is reserved for restored segments; see `ReserveRestoredTopicResponse`."""
 
     topic_id: str
     source_topic_id: str
@@ -152,7 +152,7 @@ class Reservation(NamedTuple):
 
 
 class TrashStore(Protocol):
-    """See the contract of TrashService."""
+    """Keeps deleted topics, and decides what happens to deleted segments. Errors are those of `TrashService`."""
 
     async def describe(self) -> TrashState:
         """Returns the cluster's grace period."""
@@ -172,7 +172,7 @@ class TrashStore(Protocol):
         """Ends the grace period of deleted topics."""
 
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
-        """Allots the id of a topic for restored segments."""
+        """Reserves the id of a topic for restored segments."""
 
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
         """Appends finished segments to a partition of such a topic, if they simply continue it."""

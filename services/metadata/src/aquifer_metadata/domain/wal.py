@@ -9,7 +9,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 
 class ManagedWalCatalog(WalCatalog, Protocol):
-    """Adds what only an operator may do."""
+    """A `WalCatalog` with the operation that only operators use."""
 
     async def release_topic(self, topic_id: KafkaUuid) -> int:
         """Releases an unknown topic's pins and coordinated logs, and returns their number.
@@ -50,13 +50,13 @@ class JournalInspection(Protocol):
     """What operators see of the journal, checkpointed or not."""
 
     async def coordinators(self) -> Coordinators:
-        """Owners and standbys."""
+        """Describes the running coordinators, both owners and standbys."""
 
     async def pins(self, topic_id: KafkaUuid | None) -> list[EpochPins]:
         """The partitions that keep epochs, of one topic or of all."""
 
     def files(self, topic_id: KafkaUuid) -> AsyncIterator[tuple[int, Collection[WalFileId]]]:
-        """Partition numbers with the files of their untiered, undeleted batches. Both can repeat."""
+        """Yields partition numbers with the files of their untiered, undeleted batches. Both can repeat."""
 
     async def newest_files(self) -> list[WalFileId]:
         """A few files that the journal keeps from being deleted, newest first."""

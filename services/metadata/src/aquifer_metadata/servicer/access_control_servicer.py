@@ -18,7 +18,7 @@ from aquifer_rpc.convert.access import (
 from aquifer_metadata.domain.access import ManagedAccessStore
 
 _PART_ENTRIES: Final = 500
-"""So many of the largest ACLs and credentials together take 2.3 MB."""
+"""Entries per response. This many of the largest ACLs and credentials together take 2.3 MB."""
 
 
 class AccessControlServicer(AccessControlServiceServicer):

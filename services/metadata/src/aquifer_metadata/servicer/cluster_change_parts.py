@@ -65,7 +65,7 @@ def change_parts(
 def _items(
     value: ClusterUpdate, part_bytes: int, piece_partitions: int
 ) -> Iterator[Mapping[str, Any]]:
-    """What must stay together, as fields of a snapshot or delta."""
+    """Yields the items that cannot be split across parts, as fields of a snapshot or delta."""
     for broker in value.brokers:
         yield {"brokers": [broker_to_pb(broker)]}
     for name, configs in value.broker_configs.items():

@@ -26,7 +26,7 @@ from aquifer_metadata.domain.recovery.ports import (
 )
 
 _PAGE_TOPICS: Final = 5000
-"""A page takes 3.4 MB with the longest names."""
+"""Topics per page of a restore's result, which takes 3.4 MB with the longest names."""
 
 
 class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
@@ -38,7 +38,6 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def DescribeRecovery(
         self, request: pb.DescribeRecoveryRequest, context: object
     ) -> pb.DescribeRecoveryResponse:
-        """Returns the state of recovery."""
         return pb.DescribeRecoveryResponse(**asdict(await self._store.status()))
 
     async def ExportManifest(
@@ -112,7 +111,6 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object
     ) -> pb.ReportLocalLogsResponse:
-        """Takes a starting broker's report."""
         report = LogReport(
             broker_id=request.broker_id,
             cluster_id=request.cluster_id,

@@ -14,7 +14,7 @@ _ENTRY_BYTES: Final = 12
 """The tags and lengths of a map entry, at most."""
 _TOPIC_NAME_BYTES: Final = 249
 _ERROR_BYTES: Final = (300, 80, 30)
-"""The last fits any request within the limits on topics and partitions."""
+"""The lengths to which error texts are cut, in turn. The last fits any request within the limits on topics and partitions."""
 
 _Configs = TypeVar("_Configs", pb.AlterConfigsResponse, pb.DescribeConfigsResponse)
 _Results = TypeVar(

@@ -1,4 +1,4 @@
-"""Puts the `RollbackDetector` around every RPC."""
+"""Checks around every RPC that the database has lost no commits, and returns its position to the caller."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
@@ -109,7 +109,7 @@ class DatabaseGuard:
         return await _is_trusted(call, self._detector.admit(seen, caller))
 
     async def _cover_error(self, call: GuardedCall, error: AquiferError) -> None:
-        """An error such as NOT_FOUND describes the database too."""
+        """Checks the database after a failed call too, because an error such as NOT_FOUND also describes its contents."""
         if call.name in _MAY_MARK_OUTDATED:
             await self._detector.refresh()
         elif not isinstance(error, UnavailableError):
@@ -117,7 +117,10 @@ class DatabaseGuard:
 
 
 async def _is_trusted(call: GuardedCall, check: Awaitable[None]) -> bool:
-    """False for a call that is served although the check fails. It gets no position, so that its caller keeps the evidence."""
+    """Runs a check, and returns False if it fails but the call is part of a recovery and is served anyway.
+
+    Such a call gets no position, so that its caller keeps the evidence of the loss.
+    """
     try:
         await check
     except UnavailableError as error:

@@ -16,7 +16,6 @@ class DatabaseServicer(DatabaseServiceServicer):
     async def DescribeDatabase(
         self, request: pb.DescribeDatabaseRequest, context: object
     ) -> pb.DescribeDatabaseResponse:
-        """Returns the error and the warnings."""
         return pb.DescribeDatabaseResponse(
             error=await self._detector.problem(), warnings=await self._store.durability_warnings()
         )
@@ -24,7 +23,6 @@ class DatabaseServicer(DatabaseServiceServicer):
     async def CompleteSegmentRebuild(
         self, request: pb.CompleteSegmentRebuildRequest, context: object
     ) -> pb.CompleteSegmentRebuildResponse:
-        """Resumes service for Apache Kafka."""
         await self._store.complete_segment_rebuild()
         history = await self._detector.refresh()
         return pb.CompleteSegmentRebuildResponse(outdated=history.outdated)

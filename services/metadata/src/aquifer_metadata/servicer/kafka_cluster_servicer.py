@@ -96,7 +96,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
 
 
 def checked_cluster_id(text: str) -> str:
-    """Kafka accepts any text as a cluster id."""
+    """Returns a cluster id after checking that it can be stored. Kafka accepts any text as one."""
     KAFKA_CLUSTER_ID.check(len(text))
     if not text or "\0" in text:
         raise InvalidRequestError("cluster_id must not be empty or contain NUL")

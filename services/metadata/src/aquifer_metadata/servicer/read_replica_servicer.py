@@ -106,7 +106,7 @@ class ReadReplicaServicer(ReadReplicaServiceServicer):
         return await self._described()
 
     async def record_findings(self) -> None:
-        """Updates the gauge. A replica has no manager, which does that for other clusters."""
+        """Updates the gauge of findings. Other clusters' managers do that, but a read replica has no manager."""
         if (state := await self._described()).source_cluster_id:
             self._findings = self._findings or FindingsGauge()
             self._findings.record(source_findings(state))

@@ -33,7 +33,7 @@ Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 
 
 _RUN_BYTES = 1 << 20
-"""A fetch plan holds a run, one of its segments again, and aborted transactions."""
+"""The size limit of a run of segments. It leaves room in a fetch plan for one segment more, and aborted transactions."""
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
@@ -57,7 +57,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return tip
 
     async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
-        """A partition that an earlier release stored under a longer name can still expire and be deleted."""
+        """Checks the topic name. A partition that release 0.2.0 or earlier stored under a longer name can still expire and be deleted."""
         if len(tip.topic) > bounds.TOPIC_NAME.most:
             async for _ in self._manager.list_remote_log_segments(tip):
                 return
@@ -74,7 +74,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             bounds.check_topic_names(segment.topic_id_partition.topic)
             bounds.SEGMENT_EPOCHS.check(len(segment.segment_leader_epochs))
         except InvalidRequestError:
-            # A rebuild adds whatever an earlier release stored.
+            # A rebuild adds whatever release 0.2.0 or earlier stored.
             if RECOVERY_HEADER not in text_metadata(context.invocation_metadata()):
                 raise
         await self._check_owned(segment.topic_id_partition, write=True)
@@ -298,7 +298,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._check_owned(segment_id.topic_id_partition)
         events = await self._manager.segment_history(segment_id)
         newest_first = [convert.segment_event_to_pb(event) for event in reversed(events)]
-        for event in newest_first:  # earlier releases stored reasons of any length
+        for event in newest_first:  # releases before 0.3.0 stored reasons of any length
             event.reason = event.reason[: bounds.UPDATE_REASON.most]
         return pb.GetSegmentHistoryResponse(events=reversed(first_that_fit(newest_first)))
 

@@ -59,14 +59,12 @@ class WalMetadataServicer(WalMetadataServiceServicer):
     async def ReleaseWalTopic(
         self, request: pb.ReleaseWalTopicRequest, context: object
     ) -> pb.ReleaseWalTopicResponse:
-        """Releases an unknown topic's pins."""
         released = await self._catalog.release_topic(KafkaUuid.parse(request.topic_id))
         return pb.ReleaseWalTopicResponse(released=released)
 
     async def RemoveWalFiles(
         self, request: pb.RemoveWalFilesRequest, context: object
     ) -> pb.RemoveWalFilesResponse:
-        """Removes the records of deleted files."""
         await self._catalog.remove([WalFileId.parse(name) for name in request.names])
         return pb.RemoveWalFilesResponse()
 

@@ -169,7 +169,7 @@ def _scripts() -> ScriptDirectory:
 
 @asynccontextmanager
 async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIterator[None]:
-    """Hold the lock in the migrating session or, behind a pooler, in an open transaction of a second connection."""
+    """Holds the lock in the migrating session or, behind a pooler, in an open transaction of a second connection."""
     if is_pooled(connection):
         async with connection.engine.connect() as holder:
             await holder.execution_options(isolation_level="READ COMMITTED")
@@ -182,7 +182,7 @@ async def _migration_lock(connection: AsyncConnection, wait_s: float) -> AsyncIt
 
 
 async def _acquire(connection: AsyncConnection, function: str, wait_s: float) -> None:
-    """Poll for the lock without keeping a snapshot, which a concurrent index build would wait for.
+    """Polls for the lock without keeping a snapshot, which a concurrent index build would wait for.
 
     A blocking call keeps one, and so does the portal of a statement with bound parameters.
     """
@@ -236,7 +236,7 @@ async def _lock_timeout_error(connection: AsyncConnection) -> PreconditionError:
 
 
 async def _oldest_holders(connection: AsyncConnection) -> str:
-    """Describe the sessions that probably block the migration."""
+    """Describes the sessions that probably block the migration."""
     rows = await connection.execute(_OLDEST_HOLDERS, {"tables": list(metadata.tables)})
     found = [
         f"process {row.pid} ({row.application_name or 'unnamed'}) has been using"

@@ -39,7 +39,7 @@ remote_log_partition = Table(
     Column("delete_broker_id", Integer),
     Column("history_from_version", BigInteger),
     Column("history_from_ms", BigInteger),
-    # The last one allotted. Only the replacement that has it can be committed.
+    # The last generation given to a replacement. Only that replacement can be committed.
     Column("generation", BigInteger, nullable=False, server_default="0"),
     # Nearly always empty, whatever the number of partitions and of those that were deleted.
     Index(
@@ -181,7 +181,7 @@ cluster = Table(
     Column("admission", Text, nullable=False, server_default="admitted"),
     Column("defaults", JSONB, nullable=False, server_default="[]"),
     Column("defaults_change_at", DateTime(timezone=True)),
-    # Neither the database nor the store is older than the trash.
+    # True if neither the database nor the store is older than the trash.
     Column("trash_by_default", Boolean, nullable=False, server_default="false"),
 )
 
@@ -279,14 +279,14 @@ deleted_topic = Table(
     Column("topic_id", Uuid, primary_key=True),
     Column("name", Text, nullable=False),
     Column("configs", JSONB, nullable=False),
-    # By number, the replicas, ISR, epochs and known bounds of each.
+    # The replicas, ISR, epochs and known bounds of each partition, in the order of their numbers.
     Column("partitions", JSONB, nullable=False),
-    # The rows that those tables had.
+    # The topic's former rows in `group_offset` and `share_state`.
     Column("group_offsets", JSONB, nullable=False),
     Column("share_states", JSONB, nullable=False),
     Column("deleted_ms", BigInteger, nullable=False),
     Column("kept_until_ms", BigInteger, nullable=False),
-    # Set while the topic is being filled with this one's segments from the trash.
+    # The topic whose trashed segments this one receives; set only during that restore.
     Column("restored_from", Uuid),
 )
 
@@ -305,7 +305,8 @@ conversion_report = Table(
     Column("log_start_offset", BigInteger),
     Column("released_epoch", Integer),
     Column("producers", LargeBinary),
-    # The leader epoch, if the leader has the log from its start; -1 once a leader has not. A flag would outlive a report that an older release records.
+    # The leader epoch if the leader has the log from its start, or -1 once any leader has not. A plain flag would outlive
+    # a later report that a service of release 0.4.0 records.
     Column("whole_log_epoch", Integer),
 )
 
@@ -456,7 +457,7 @@ partition_bounds = Table(
     Column("end_offset", BigInteger, nullable=False, server_default="0"),
     Column("leader_epoch", Integer, nullable=False, server_default="-1"),
     Column("basis", Text, nullable=False, server_default="unknown"),
-    # Each as an array of the fields of `Loss`.
+    # Each loss is an array of the fields of `Loss`.
     Column("losses", JSONB, nullable=False, server_default="[]"),
     Column("version", BigInteger, nullable=False, server_default="1"),
 )
@@ -614,12 +615,12 @@ kafka_topic = Table(
     metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("cluster_id", Text, nullable=False),
-    # Set for a topic that only read replicas have, made from this one's segments in the trash.
+    # For a topic that only read replicas serve, the topic whose trashed segments it was made from.
     Column("restored_from", Uuid),
     Column("restored_name", Text),
 )
 
-# From its leader's last report, which the broker's next one need not repeat.
+# Each partition as its leader last reported it. The row stays if the broker's next report omits the partition.
 kafka_partition = Table(
     "kafka_partition",
     metadata,

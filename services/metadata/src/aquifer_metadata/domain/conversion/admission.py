@@ -1,4 +1,4 @@
-"""Which topics can be converted, with which brokers, and when that can be cancelled. `check_topic_configs` has the rules on configs."""
+"""Checks whether a conversion can begin or be cancelled. `check_topic_configs` has the rules on configs."""
 
 from collections.abc import Container, Iterable
 
@@ -26,7 +26,7 @@ def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
 
 
 def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> None:
-    """Raises `InvalidConfigurationError` unless the segments of a compacted topic, which a cancellation deletes, are only copies.
+    """Raises `InvalidConfigurationError` unless the brokers' disks hold all records in the segments that a cancellation deletes.
 
     Args:
         now: The topic's conversion.
@@ -46,9 +46,9 @@ def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> Non
 
 
 def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
-    """Cause and remedy if a broker would ignore the seal or bring an erased key back, otherwise empty.
+    """Returns cause and remedy if a broker would ignore the seal or bring an erased key back; otherwise an empty string.
 
-    A replica without a lease may only be paused. An older leader of a compacted log relies on its predecessor having compacted
+    A replica without a lease may only be paused. A 0.4.0 leader of a compacted log relies on its predecessor having compacted
     what it uploaded, which a leader that verifies does not do.
     """
     replicas = {broker_id for partition in topic.partitions for broker_id in partition.replicas}

@@ -16,7 +16,7 @@ from aquifer_metadata.domain.conversion.phases import retry_delay_ms
 from aquifer_metadata.domain.conversion.ports import ConversionStatus
 
 _STUCK_MS: Final = 300_000
-# The last three of these had the longest time limit.
+# By then, three attempts have failed at the longest time limit.
 _STUCK_FAILURES: Final = 6
 
 _FAILURES: Final = {
@@ -28,7 +28,7 @@ _FAILURES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingStep:
-    """Something to wait for, in one partition or (None) in all.
+    """Something that a conversion waits for, in one partition or, if `partition` is None, in the whole topic.
 
     Attributes:
         for_ms: Time without progress.
@@ -43,7 +43,7 @@ class PendingStep:
 
 
 def pending(now: ConversionStatus) -> list[PendingStep]:
-    """What concerns the whole topic, then the partitions."""
+    """Returns what a conversion waits for: first in the whole topic, then in each partition."""
     steps = list(_of_topic(now))
     if now.conversion.phase in (Phase.TIERING, Phase.SEALED):
         steps += filter(None, (_of_partition(now, partition) for partition in now.topic.partitions))
@@ -51,7 +51,7 @@ def pending(now: ConversionStatus) -> list[PendingStep]:
 
 
 def finding(now: ConversionStatus) -> Finding | None:
-    """None while it makes progress."""
+    """Returns a finding if the conversion is stuck, and None while it makes progress."""
     name, stuck = now.topic.name, [waiting for waiting in pending(now) if waiting.is_stuck]
     if not stuck:
         return None

@@ -1,4 +1,4 @@
-"""When a conversion moves on. docs/internals/conversion.md explains the phases.
+"""Decides when a conversion enters its next phase. docs/internals/conversion.md explains the phases.
 
 The two phases that hold producers up have a time limit. An attempt that exceeds it is given up, and the next gets twice as long.
 """
@@ -15,7 +15,7 @@ _FIRST_LIMIT_MS: Final = 5_000
 # Below the minute after which Java's transactional calls time out.
 _MAX_LIMIT_MS: Final = 30_000
 _MAX_REST_MS: Final = 600_000
-# Transaction coordinators hear of the phase meanwhile. One that is later costs an attempt.
+# Gives transaction coordinators time to learn of the phase. One that learns later costs an attempt.
 _MIN_DRAIN_MS: Final = 200
 
 
@@ -30,7 +30,7 @@ def retry_delay_ms(conversion: Conversion) -> int:
 
 
 def next_phase(now: ConversionStatus) -> Conversion | None:
-    """The state that is due, which may be the present one; None if the topic is to become coordinated."""
+    """Returns the conversion's next state, which may be the present one; None if the topic is to become coordinated."""
     conversion, phase = now.conversion, now.conversion.phase
     if now.is_recovering or now.awaits_confirmation:
         return conversion
@@ -42,7 +42,7 @@ def next_phase(now: ConversionStatus) -> Conversion | None:
     if phase is Phase.SEALED:
         return None
     if phase is Phase.TIERING and is_late:
-        # What has arrived meanwhile would take about as long again.
+        # Tiering the records that arrived meanwhile would take about as long again.
         return _failed(now, Phase.TIERING)
     phases = list(Phase)
     return replace(conversion, phase=phases[phases.index(phase) + 1], since_ms=now.now_ms)

@@ -1,4 +1,4 @@
-"""What is known of a conversion, and the operations behind `ConversionService`."""
+"""The status of a conversion, and the operations behind `ConversionService`."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -36,8 +36,8 @@ class ConversionStatus:
     """One topic's conversion and all that it depends on, at one moment.
 
     Attributes:
-        reports: The last of each partition, by number. They may be outdated.
-        transactions: Unfinished ones that include the topic. Counted only while it is draining.
+        reports: The last report of each partition, by number. It may be outdated.
+        transactions: The number of unfinished transactions that include the topic; counted only while it is draining.
         has_coordinator: The journal's shard has an owner that serves it.
         is_recovering: The database is out of date, or being rebuilt.
     """
@@ -53,12 +53,12 @@ class ConversionStatus:
 
     @property
     def elapsed_ms(self) -> int:
-        """Since the phase began. A clock that is set back must not keep a topic sealed."""
+        """The time since the phase began. It is absolute, so that a clock that is set back cannot keep a topic sealed."""
         return abs(self.now_ms - self.conversion.since_ms)
 
     @property
     def awaits_confirmation(self) -> bool:
-        """Whether it may be a rebuild's guess, which must not become permanent before the operator has seen it."""
+        """Whether a rebuild may have only inferred this conversion, which must then wait for an operator's confirmation."""
         configs = self.topic.configs
         is_paused = is_true(configs, EXPIRATION_PAUSED)
         return is_paused and is_converting_compacted(configs) and not self.conversion.since_ms
@@ -86,7 +86,7 @@ class ConversionStore(Protocol):
     async def report(
         self, broker_id: int, reports: Sequence[Report], logs: Mapping[LogKey, StoredLog]
     ) -> None:
-        """Records those that are current. `logs` has the sealed partitions that are done. Idempotent."""
+        """Records the reports of current leaders and phases. `logs` has the sealed partitions that are done. Idempotent."""
 
     async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[ConversionStatus]:
-        """Of one topic or of all, by name."""
+        """Returns the status of one topic's conversion or of all, sorted by topic name."""

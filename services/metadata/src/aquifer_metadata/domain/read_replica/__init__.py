@@ -1,1 +1,1 @@
-"""What the metadata services of a read replica and of its source do for it."""
+"""The metadata side of read replicas: what they read from their source, and what they store."""

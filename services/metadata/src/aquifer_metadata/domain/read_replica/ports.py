@@ -13,7 +13,7 @@ from aquifer_core.ids import KafkaUuid
 
 
 class ReadReplicaState(NamedTuple):
-    """The fields of `DescribeReadReplicaResponse`, with the report encoded."""
+    """A read replica's source, and its last encoded report with that report's age."""
 
     source_cluster_id: str = ""
     report: bytes = b""
@@ -21,20 +21,20 @@ class ReadReplicaState(NamedTuple):
 
 
 class ReadReplicaSource(Protocol):
-    """The database of a source."""
+    """The database of the cluster that a read replica follows."""
 
     async def topics(self, cluster_id: str) -> SourceTopics:
-        """See `ListSourceTopics`."""
+        """Returns the tiered topics of a cluster; an empty id selects the only one."""
 
     async def ranges(self, partitions: Sequence[tuple[KafkaUuid, int]]) -> list[SourceRange]:
-        """See `DescribeSourceRanges`."""
+        """Returns the offsets of each partition that a read replica may serve."""
 
 
 class ReadReplicaStore(Protocol):
-    """The database of a replica."""
+    """The read replica's own database."""
 
     async def bind(self, source_cluster_id: str) -> None:
-        """See `BindReadReplica`."""
+        """Makes an unused database that of a read replica of this source."""
 
     async def alter(
         self,
@@ -43,10 +43,10 @@ class ReadReplicaStore(Protocol):
         topics: Sequence[SourceTopic],
         floors: Sequence[EpochFloor],
     ) -> int:
-        """See `AlterReplicaTopics`; returns the cluster version."""
+        """Removes, adds and extends topics, raises leader epochs, and returns the cluster version. See `AlterReplicaTopics`."""
 
     async def report(self, report: bytes) -> None:
-        """Replaces the report."""
+        """Replaces the brokers' report on the source."""
 
     async def state(self) -> ReadReplicaState:
-        """Empty if the cluster is no read replica."""
+        """Returns the source and the last report; both are empty if the cluster is not a read replica."""

@@ -10,9 +10,9 @@ class TieredEpoch(NamedTuple):
     """What was tiered of a leader epoch.
 
     Attributes:
-        highest_offset: Deleted segments count too.
-        first_offset: In the segments that exist; None if there are none.
-        max_timestamp_ms: Of the last of them.
+        highest_offset: The highest offset ever tiered, including deleted segments.
+        first_offset: The first offset in the remaining segments; None if there are none.
+        max_timestamp_ms: The largest timestamp in the last of those segments.
     """
 
     leader_epoch: int
@@ -28,13 +28,13 @@ def served_range(
     leader_epochs: Mapping[int, int],
     is_lineage: bool,
 ) -> SourceRange:
-    """The range ends in the newest tiered epoch that the leader has kept, and before any later epoch begins.
+    """Returns the offsets to serve. They end in the newest tiered epoch that the leader has kept, before any later epoch begins.
 
     Args:
-        tiered: Newest first.
+        tiered: The tiered epochs, newest first.
         start_offset: The log start offset, or the first tiered offset if that is higher.
         leader_epochs: Start offsets of recent epochs, which need not be tiered yet.
-        is_lineage: They are consecutive epochs of the leader's log, so that one between them was given up.
+        is_lineage: `leader_epochs` are consecutive in the leader's log, so an epoch missing between them was truncated.
     """
     for entry in tiered:
         epoch = entry.leader_epoch
@@ -52,7 +52,7 @@ def served_range(
             end, next_epoch = start_offset, -1
         timestamp_ms = -1 if entry.max_timestamp_ms is None else entry.max_timestamp_ms
         return SourceRange(start_offset, end, epoch, next_epoch, timestamp_ms)
-    # Anything that is tiered was given up.
+    # Nothing is tiered, or the leader has truncated all of it.
     end, next_epoch = min(
         ((offset, epoch) for epoch, offset in leader_epochs.items()), default=(start_offset, -1)
     )

@@ -15,7 +15,7 @@ from aquifer_core.journal.store import Chunk, StoredLog
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryStatus:
-    """See `DescribeRecoveryResponse`."""
+    """The cluster's identity and the state of its recovery; see `DescribeRecoveryResponse`."""
 
     cluster_id: str
     version: int
@@ -27,7 +27,7 @@ class RecoveryStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreOptions:
-    """See `RestoreClusterRequest`."""
+    """The options of a restore; see `RestoreClusterRequest`."""
 
     dry_run: bool
     sequence: int
@@ -44,7 +44,7 @@ class RestoreOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KnownLog:
-    """See the message of this name."""
+    """What the manifest and the database know of a coordinated partition; see the message of this name."""
 
     topic_id: str
     partition: int
@@ -59,7 +59,7 @@ class KnownLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreResult:
-    """See `RestoreClusterResponse`."""
+    """What a restore has done, or would do in a dry run; see `RestoreClusterResponse`."""
 
     cluster_id: str
     source: Literal["manifest", "database", "logs"]
@@ -75,7 +75,7 @@ class RestoreResult:
 
 
 class RestoredLog(NamedTuple):
-    """See the message of this name."""
+    """A rebuilt coordinated log; see the message of this name."""
 
     log: StoredLog
     topic: str
@@ -85,7 +85,7 @@ class RestoredLog(NamedTuple):
 
 
 class Export(NamedTuple):
-    """See `ExportManifestResponse`."""
+    """An encoded cluster manifest, and the conditions for storing it; see `ExportManifestResponse`."""
 
     sequence: int
     data: bytes = b""
@@ -95,7 +95,7 @@ class Export(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalPart:
-    """See `RestoreJournalRequest`."""
+    """A part of a rebuilt journal; see `RestoreJournalRequest`."""
 
     version: int
     wal_epoch: int
@@ -116,7 +116,7 @@ class LogReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportResult:
-    """See `ReportLocalLogsResponse`."""
+    """Whether a broker that has reported its logs may start; see `ReportLocalLogsResponse`."""
 
     awaited_brokers: Sequence[int] = ()
     recovered: bool = False

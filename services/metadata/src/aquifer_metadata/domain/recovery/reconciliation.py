@@ -33,8 +33,8 @@ class RemotePartition:
 
     Attributes:
         copied_ms: Time of the newest copy.
-        start_offset: The first offset that they have and that is not deleted.
-        end_offset: The offset after their last.
+        start_offset: The first offset in the segments that is not below the log start.
+        end_offset: The offset after the last segment.
         has_leader: A leader has announced itself to this database. For an unknown topic that is an Apache Kafka broker.
     """
 
@@ -70,7 +70,7 @@ class TopicEvidence:
 
     Attributes:
         local: The logs to continue from, by partition and broker id.
-        strays: Those of them that are set aside as `*-stray`.
+        strays: The subset of `local` that brokers have renamed to `*-stray`.
     """
 
     topic_id: KafkaUuid
@@ -93,14 +93,17 @@ class TopicEvidence:
 
     @property
     def shows_tiering(self) -> bool:
-        """Whether it has segments, unless they remain from switching tiering off under a release whose manifest does not say so."""
+        """Whether the segments show that the topic is tiered.
+
+        They do not if they may be left over from disabling tiering, which manifests of release 0.4.0 and earlier do not record.
+        """
         configs = self.restored.configs if self.restored else {}
         was_switched_off = is_true(configs, "remote.log.delete.on.disable")
         return bool(self.remote) and (is_true(configs, _TIERED) or not was_switched_off)
 
     @property
     def has_missed_conversion(self) -> bool:
-        """Whether it has segments although its configs describe a compacted topic on disks, which only a conversion tiers."""
+        """Whether a conversion began after the manifest: the topic has segments, yet its configs describe a classic compacted topic."""
         configs = self.restored.configs if self.restored else {}
         is_compacted = "compact" in configs.get("cleanup.policy", "")
         return (
@@ -111,7 +114,7 @@ class TopicEvidence:
 
     @property
     def has_needless_copies(self) -> bool:
-        """Whether that conversion has left every replica in place, each from the segments' start, and one up to their end."""
+        """Whether the segments of a missed conversion are redundant: every replica has their start, and one reaches their end."""
         return self.has_missed_conversion and all(map(self._is_on_disks, self.remote.values()))
 
     def _is_on_disks(self, remote: RemotePartition) -> bool:
@@ -197,7 +200,7 @@ def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
 
 
 def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None:
-    """A stray stands in for a partition that has no records on any broker, unless a later leader has copied segments."""
+    """Adopts a stray log if no broker has records of its partition, unless a later leader has copied segments."""
     if topic.is_coordinated:
         return
     remote = topic.remote.get(log.partition)
@@ -226,7 +229,7 @@ def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[in
         copied_ms = journaled_ms
     if topic.topic_id in in_use or (is_restored and topic.local):
         return 2, written_ms + (0 if is_restored else _CLOCK_TOLERANCE_MS), copied_ms, is_restored
-    # A stray was set aside in favour of whatever else has its name.
+    # A broker made a log a stray in favour of another topic of that name, so strays rank last.
     return 0 if topic.local else 1, written_ms, copied_ms, is_restored
 
 
@@ -301,6 +304,6 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
         configs[_TIERED] = "true"
         configs |= implied_configs(configs, before={DISKLESS_ENABLE: "true"})
     if not topic.restored and (topic.journal or not topic.local):
-        # The bucket is all that is left of it, and segments of earlier releases do not even name their cluster.
+        # Only the bucket has this topic, and older segments do not even name their cluster, so nothing may expire.
         configs |= _KEEP_FOREVER
     return configs | {EXPIRATION_PAUSED: "true"}

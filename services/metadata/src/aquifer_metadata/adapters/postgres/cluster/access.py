@@ -162,7 +162,7 @@ class SqlAccessStore:
 async def advance_access(
     connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
 ) -> None:
-    """Raises the version. With the clock as its floor, a restored database does not reuse one."""
+    """Raises the version of ACLs and credentials to at least the current time, so that a restored database does not reuse one."""
     await connection.execute(
         update(cluster).values(
             access_version=func.greatest(cluster.c.access_version, _NOW_MICROS, above) + 1,
@@ -172,7 +172,7 @@ async def advance_access(
 
 
 async def advance_quotas(connection: AsyncConnection) -> None:
-    """Raises the quotas' own version. Raising that of the ACLs could hide their rollback."""
+    """Raises the version of the quotas. It is separate, because raising that of the ACLs could hide a rollback of the ACLs."""
     version = func.greatest(cluster.c.quota_version, _NOW_MICROS) + 1
     await connection.execute(update(cluster).values(quota_version=version))
 

@@ -48,7 +48,8 @@ INSERT INTO partition_bounds (topic_id, partition, basis)
 SELECT topic_id, partition, '{Basis.DECLARED}' FROM topic_partition
 WHERE topic_id = ANY(:topic_ids) AND NOT EXISTS (SELECT FROM broker WHERE '{DECLARED_STARTS_FEATURE}' <> ALL (features))
 """)
-# No replica has deleted more than was copied. With the metadata topic that is not known here, so the audit also looks anew.
+# No replica has deleted more than was copied. With the metadata topic that offset is unknown here, so the basis is reset too,
+# and the audit takes the replicas' starts on trust.
 _GIVE_UP_REMOTE: Final = text("""
 INSERT INTO partition_bounds AS b (topic_id, partition, start_offset)
 SELECT topic_id, partition, coalesce((
@@ -67,7 +68,7 @@ WHERE NOT EXISTS (SELECT FROM topic_partition p WHERE (p.topic_id, p.partition) 
 async def list_bounds(
     connection: AsyncConnection, topic: str, after: StoredBounds | None
 ) -> list[StoredBounds]:
-    """One page, of a topic name or of all."""
+    """Returns the page of bounds that follows `after`, for one topic or, with an empty name, for all."""
     values = {
         "topic": topic,
         "topic_id": to_uuid(after.topic_id) if after else uuid.UUID(int=0),
@@ -79,7 +80,7 @@ async def list_bounds(
 async def record_bounds(
     connection: AsyncConnection, bounds: Sequence[StoredBounds]
 ) -> list[StoredBounds]:
-    """See `RecordKnownBounds`."""
+    """Replaces the bounds whose version is still current, and returns those of the given partitions that have losses."""
     rows = _given(
         [
             reported.known._asdict()
@@ -96,7 +97,7 @@ async def record_bounds(
 
 
 async def declare_starts(connection: AsyncConnection, starts: Sequence[DeclaredStart]) -> None:
-    """See `DeclareLogStarts`."""
+    """Records that log starts are about to rise on purpose. Lower offsets and unknown partitions are ignored."""
     rows = [
         {"topic_id": to_uuid(topic_id), "partition": partition, "start_offset": offset}
         for topic_id, partition, offset in starts
@@ -107,7 +108,7 @@ async def declare_starts(connection: AsyncConnection, starts: Sequence[DeclaredS
 async def accept_losses(
     connection: AsyncConnection, topic_id: uuid.UUID, partitions: Collection[int]
 ) -> None:
-    """Ends the findings of some partitions. Idempotent."""
+    """Accepts the recorded losses of some partitions, which clears their findings. Idempotent."""
     columns = partition_bounds.c
     query = (
         select(partition_bounds)
@@ -125,7 +126,7 @@ async def accept_losses(
 
 
 async def begin_bounds(connection: AsyncConnection, topic_ids: Sequence[uuid.UUID]) -> None:
-    """For new topics, whose logs begin at 0. So their starts are checked even before the first audit."""
+    """Records that the logs of new topics start at 0, so that their starts are checked even before the first audit."""
     await connection.execute(_BEGIN, {"topic_ids": topic_ids})
 
 
@@ -135,7 +136,7 @@ async def give_up_remote_part(connection: AsyncConnection, topic_id: uuid.UUID) 
 
 
 async def forget_other_bounds(connection: AsyncConnection) -> None:
-    """Removes those of partitions that do not exist."""
+    """Removes the bounds of partitions that do not exist."""
     await connection.execute(_FORGET)
 
 

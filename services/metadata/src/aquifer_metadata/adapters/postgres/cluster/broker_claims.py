@@ -32,7 +32,7 @@ async def take(
 
     Args:
         registered: The id's row in the broker table.
-        length: Of the claim.
+        length: How long the claim lasts.
         longest: A claim that ends later than this dates from before the clock was set back.
 
     Raises:
@@ -67,7 +67,7 @@ async def redeem(
 ) -> None:
     """Checks a new registration and ends its claim, which the lease replaces.
 
-    Brokers of older releases register without a claim. Only their directory ids tell them apart.
+    Brokers of release 0.2.0 and earlier register without a claim. Only their directory ids tell them apart.
 
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).

@@ -341,7 +341,7 @@ async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElem
 
 
 def _is_used(broker_id: int) -> ColumnElement[bool]:
-    """After a rebuild, only its replicas tell of a broker that has yet to return."""
+    """Whether an id is taken. After a rebuild, a broker that has yet to return appears only in the lists of replicas."""
     return or_(
         exists().where(broker.c.broker_id == broker_id),
         exists().where(broker_claim.c.broker_id == broker_id),
@@ -350,7 +350,7 @@ def _is_used(broker_id: int) -> ColumnElement[bool]:
 
 
 def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:
-    """A replaced process must not reclaim its id while its successor is alive."""
+    """Refuses a replaced process that reclaims its id while its successor is alive."""
     older = announced.incarnation in found.replaced_incarnations
     if older and found.alive and found.lease_is_live:
         raise PreconditionError(

@@ -44,10 +44,10 @@ class ClusterTransaction:
     broker_configs: set[str] = field(default_factory=set)
 
     async def finish(self, *, force: bool = False) -> int:
-        """Logs the changes and returns the version after them; without changes or `force` it stays as it was.
+        """Logs the changes and returns the new version. Without changes or `force`, the version stays the same.
 
         Every version also brings the WAL epoch and floor up to date, so a new leader learns the
-        floor together with its election (rule W2).
+        floor together with its election (rule W2 in docs/internals/wal.md).
         """
         changes = (self.broker_ids, self.topic_ids, self.deleted_topic_ids, self.broker_configs)
         if not (force or any(changes)):

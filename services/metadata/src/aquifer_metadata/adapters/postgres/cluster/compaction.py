@@ -1,4 +1,4 @@
-"""Keeps compacted coordinated topics apart from what cannot handle them."""
+"""Refuses brokers of release 0.3.0 or earlier, and the metadata topic, in a cluster with compacted coordinated topics."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -42,7 +42,7 @@ async def check_may_compact(
 
 
 async def check_may_register(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` for a broker that would take such a topic for one whose tiering is disabled."""
+    """Raises `InvalidConfigurationError` for a broker that would mistake a compacted coordinated topic for an untiered one."""
     if COMPACTION_FEATURE not in broker.features and (
         name := await connection.scalar(_COMPACTED_TOPIC)
     ):

@@ -27,7 +27,7 @@ class ConfigSpace:
         self._used_bytes: int | None = None
 
     async def take(self, configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-        """Call before writing a resource's configs. Only large sets that grow cost a query.
+        """Reserves space for a resource's configs before they are written. Only large sets that grow cost a query.
 
         Raises:
             InvalidConfigurationError: The cluster's configs would be too large.
@@ -41,7 +41,7 @@ class ConfigSpace:
         self._used_bytes += added_bytes
 
     async def admit(self, name: str, *, validate_only: bool) -> None:
-        """Call before a broker id or group gets its first config. Drops the rows of others that have none left.
+        """Checks that a broker id or group may get its first config, and deletes the rows of others that have none left.
 
         Raises:
             InvalidRequestError: The name is too long, or too many have configs.

@@ -23,7 +23,7 @@ CHANGE_AFTER: Final = timedelta(seconds=30)
 
 _CHANGE_AT: Final = cluster.c.defaults_change_at
 _STATE: Final = select(cluster.c.defaults, (func.now() >= _CHANGE_AT).label("has_waited"))
-# A database of an earlier release has brokers, but no defaults.
+# A database of release 0.3.0 or earlier has brokers, but no defaults.
 _IS_DUE: Final = select(
     (cluster.c.defaults.contains([{"is_changing": True}]) & (func.now() >= _CHANGE_AT))
     | ((cluster.c.defaults == []) & exists().where(broker.c.topic_defaults.is_not(None)))
@@ -33,7 +33,7 @@ _IS_DUE: Final = select(
 async def brokers_changed(
     changes: ClusterTransaction, *, orderly: bool, before: BrokerDefaults | None = None
 ) -> None:
-    """Call it after a broker has come or gone. The expiry of a lease is not `orderly`."""
+    """Recomputes the defaults after a broker has come or gone. An `orderly` change, unlike a lease expiry, starts `CHANGE_AFTER`."""
     change_at = func.now() + CHANGE_AFTER if orderly else None
     await changes.connection.execute(update(cluster).values(defaults_change_at=change_at))
     await compare_defaults(changes, before)
@@ -42,7 +42,7 @@ async def brokers_changed(
 async def compare_defaults(
     changes: ClusterTransaction, before: BrokerDefaults | None = None
 ) -> bool:
-    """Returns whether they have changed. `before` is from before an operator's change."""
+    """Recomputes the cluster's defaults, and returns whether they changed. `before` has the brokers' defaults before an operator's edit."""
     connection = changes.connection
     state = (await connection.execute(_STATE)).one()
     current = {default["key"]: ClusterDefault(**default) for default in state.defaults}
@@ -74,7 +74,7 @@ async def compare_defaults(
 
 
 async def change_due_defaults(database: Database, signal: ChangeSignal) -> None:
-    """One pass of the loop that ends the waits."""
+    """Applies the changes of defaults whose waiting time has ended."""
 
     async def work(connection: AsyncConnection) -> None:
         changes = await change_log.begin(connection)

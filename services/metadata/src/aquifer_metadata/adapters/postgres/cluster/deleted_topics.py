@@ -1,4 +1,4 @@
-"""Keeps what a deleted topic needs to return, and gives it back when the topic is created under its id.
+"""Saves a deleted topic's state in the trash, and restores it when the topic is created again under its id.
 
 While a topic has a row in `deleted_topic`, its marked partitions are not listed for deletion, and brokers keep its logs.
 """
@@ -32,7 +32,7 @@ from aquifer_metadata.domain import leadership
 DATABASE_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
 
 # The later of the two clocks counts, so that one which is behind cannot shorten the grace period.
-# A topic that an earlier release has restored still has its old row, which this one replaces.
+# A topic that release 0.4.0 or earlier has restored still has its old row, which this one replaces.
 _KEEP: Final = text(f"""
 INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
 SELECT topic_id, name, configs,
@@ -181,7 +181,10 @@ class KeptTopic:
 def _returned(
     new: PartitionInfo, replicas: tuple[int, ...], isr: Collection[int], live: Collection[int]
 ) -> PartitionInfo:
-    """The replicas compare their logs, since a broker may have lost or given up its own. Any former ISR member has all records."""
+    """Puts a restored partition on its old replicas, without a leader until they have compared their logs.
+
+    A broker may have lost or deleted its log. Any former ISR member that has not done so holds all records.
+    """
     partition = replace(
         leadership.recovering(leadership.created(new.partition, replicas, live)),
         leader_epoch=new.leader_epoch,

@@ -1,6 +1,6 @@
 """Sums the lag of groups in PostgreSQL, so that no row per group and partition leaves it.
 
-A call reads only its broker's partitions and their positions, by index, so a round costs the same for any number of brokers.
+A call reads only its broker's partitions and their positions, by index, so one call from every broker costs the same in total for any number of brokers.
 OFFSET 0 keeps each subquery a probe for one partition; as a join, it could become a scan of the table.
 """
 

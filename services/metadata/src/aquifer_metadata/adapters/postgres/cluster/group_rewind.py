@@ -83,7 +83,7 @@ def without_lost_records(
 ) -> GroupOffset:
     """Lowers an offset that was committed after a rewind for records from before it.
 
-    Only its leader epoch tells it from progress in the new records, so an offset without one is kept.
+    Only the leader epoch distinguishes it from progress in the new records, so an offset without an epoch is kept.
     """
     later = (offset for epoch, offset in resumed_at if 0 <= committed.leader_epoch < epoch)
     bound = min(later, default=committed.offset)

@@ -161,7 +161,7 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
 async def check_coordination(
     connection: AsyncConnection, coordination: Coordination | None
 ) -> None:
-    """Fences a coordinator's write; call it last, with the rows locked. See `check_coordinator`."""
+    """Fences a coordinator's write. Call it last, with the rows locked. `check_coordinator` has the rule."""
     if coordination is None:
         return
     found = (await connection.execute(_REGISTRATIONS, {"broker_id": coordination.broker_id})).one()

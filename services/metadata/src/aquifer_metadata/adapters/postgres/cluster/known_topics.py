@@ -94,7 +94,7 @@ async def has_logs(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
 async def attached(
     connection: AsyncConnection, new: NewTopic, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """The partitions of a new topic, with leader epochs above those of their remote segments and logs.
+    """Returns the partitions of a new topic, with leader epochs above those of their remote segments and logs.
 
     Locks the rows of the remote partitions until the end of the transaction.
 
@@ -135,7 +135,7 @@ async def attached(
 async def take_deletion_back(
     connection: AsyncConnection, topic_id: KafkaUuid, *, now_ms: int, trace_id: str
 ) -> None:
-    """Unmark the partitions of a topic whose deletion has not started."""
+    """Unmarks the partitions of a topic whose deletion has not started."""
     values: dict[str, Any] = {
         "topic_id": to_uuid(topic_id),
         "now_ms": now_ms,

@@ -70,7 +70,7 @@ class PartitionFactory:
         new_partitions_bound(limit).check(total)
 
     async def default_counts(self, connection: AsyncConnection) -> Mapping[str, DefaultCount]:
-        """See `new_topics.default_counts`."""
+        """Returns the cluster's `num.partitions` and `default.replication.factor`, read once."""
         if self._counts is None:
             overrides = {
                 NUM_PARTITIONS: self._defaults.num_partitions,
@@ -87,12 +87,12 @@ class PartitionFactory:
         if new.assignments or new.num_partitions != -1:
             return len(new.assignments) or new.num_partitions
         if new.topic_id is not None:
-            # The brokers' default could add partitions to a returning topic, and so move its keys.
+            # The brokers' default could add partitions to a restored topic, and so move its keys.
             return self._defaults.num_partitions or 1
         return (await self.default_counts(connection))[NUM_PARTITIONS].value
 
     async def with_default_mode(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
-        """See `stateless.with_default_mode`."""
+        """Makes the topic coordinated if every broker is stateless."""
         brokers = await self.brokers(connection)
         return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
 

@@ -32,7 +32,7 @@ IS_OF_DELETED_TOPIC: Final = and_(
 )
 """Deleting a topic deletes its offsets, but a commit that was in flight can arrive afterwards."""
 
-# A read replica's topic may return, as when its source is rebuilt or its pattern corrected.
+# Offsets of a read replica's topics stay, because a topic may return after its source is rebuilt or the pattern is corrected.
 _IS_LEFT_OVER: Final = IS_OF_DELETED_TOPIC & ~IS_READ_REPLICA
 _IS_UNSTARTED: Final = _OFFSET.retained_from_ms.is_(None)
 _HAS_PENDING: Final = exists().where(
@@ -58,7 +58,7 @@ def due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None) 
 
 
 async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpiry) -> int:
-    """Returns the number of deleted offsets. A concurrent commit wins, because its row is checked again."""
+    """Deletes a group's expired offsets and returns their number. A concurrent commit wins, because its row is checked again."""
     is_due = or_(
         _by_default_retention(expiry.expiry_time_ms, expiry.retention_ms),
         _by_own_retention(expiry.expiry_time_ms),
@@ -76,7 +76,7 @@ async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpir
 
 
 def _unlocked(group_id: str, condition: ColumnElement[bool]) -> ColumnElement[bool]:
-    """Leaves rows that are being written to the next pass, so that expiry cannot deadlock with a commit."""
+    """Matches the group's rows that meet a condition and are not locked, so that expiry cannot deadlock with a commit."""
     key = (_OFFSET.topic, _OFFSET.partition)
     of_group = _OFFSET.group_id == group_id
     rows = select(*key).where(of_group, condition).with_for_update(skip_locked=True)

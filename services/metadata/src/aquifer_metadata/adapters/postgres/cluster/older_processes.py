@@ -1,4 +1,4 @@
-"""Records that processes of an earlier release are running, for all replicas of the service."""
+"""Records that processes of release 0.3.0 or earlier are running, for all replicas of the service."""
 
 from collections.abc import Collection
 from typing import Final
@@ -25,11 +25,11 @@ LIMIT 1
 
 
 async def record_older_processes(database: Database, callers: Collection[str]) -> None:
-    """Notes that they are running now."""
+    """Records that these older processes are running now."""
     await database.execute(_RECORD, {"callers": sorted(callers)})
 
 
 async def older_process(connection: AsyncConnection) -> str | None:
-    """Describes one that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
+    """Describes an older process that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
     found: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
     return found

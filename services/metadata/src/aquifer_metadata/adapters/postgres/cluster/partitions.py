@@ -57,7 +57,7 @@ class Transition(Protocol):
     def __call__(
         self, partition: PartitionInfo, *, live: Mapping[int, int], unclean: bool
     ) -> PartitionInfo:
-        """The next state."""
+        """Returns the partition's next state."""
 
 
 async def apply_transition(
@@ -90,7 +90,7 @@ async def move_homes(
     registered: int | None = None,
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Gives the coordinated partitions their homes among the brokers that can serve now."""
+    """Rebalances the leaders ("homes") of coordinated partitions over the brokers that can serve now."""
     stored: defaultdict[uuid.UUID, list[StoredPartition]] = defaultdict(list)
     for partition in await load_partitions(changes.connection, IS_COORDINATED):
         if partition.coordinated:
@@ -126,7 +126,7 @@ class SqlPartitionStore:
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
-            # A leader that has not heard of its topic's conversion would adopt the home's state, and lead again.
+            # Refuse a leader that has not heard of its topic's conversion: it would adopt the returned state, and lead again.
             found = await _by_id(changes.connection, requests)
             current = [
                 None
@@ -304,7 +304,7 @@ async def _routing_of(
     partitions: Iterable[StoredPartition],
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> Callable[[StoredPartition, PartitionInfo], PartitionInfo]:
-    """A function that completes the next state of those that are leader-based."""
+    """Returns a function that applies `Routing` to the next state of a leader-based diskless partition, and leaves others alone."""
     is_needed = any(partition.leader_based for partition in partitions)
     brokers = await load_brokers(changes.connection) if is_needed else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
@@ -337,7 +337,7 @@ async def _by_id(
 async def _by_name(
     connection: AsyncConnection, names: Sequence[TopicPartition] | None
 ) -> dict[TopicPartition, StoredPartition]:
-    """The named partitions that exist; all for None."""
+    """Returns the named partitions that exist, or all partitions if `names` is None."""
     conditions = (
         [] if names is None else [names_one_of(topic.c.name, topic_partition.c.partition, names)]
     )

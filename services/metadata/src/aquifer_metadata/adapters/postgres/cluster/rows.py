@@ -73,7 +73,7 @@ _UPDATE_PARTITIONS = update_of_rows(topic_partition, keep={topic_partition.c.res
 IS_COORDINATED: Final = (
     topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id)) | IS_READ_REPLICA
 )
-"""A condition on partitions: they have a home instead of replicas. So do those of a read replica."""
+"""Matches partitions that have a single serving broker instead of replicas: coordinated ones, and those of a read replica."""
 
 
 class StoredPartition(NamedTuple):
@@ -104,7 +104,7 @@ def has_id_of(column: ColumnElement[uuid.UUID], ids: Iterable[uuid.UUID]) -> Col
 
 
 def has_text_of(column: ColumnElement[str], texts: Iterable[str]) -> ColumnElement[bool]:
-    """As `has_id_of`, for text."""
+    """Matches a column against an array of texts, avoiding the limit on parameters."""
     return column == any_(literal(list(texts), ARRAY(Text)))
 
 
@@ -120,7 +120,7 @@ def names_one_of(
 
 
 def broker_from_row(row: Row[Any]) -> BrokerInfo:
-    """A broker."""
+    """Converts a row of `broker`."""
     return BrokerInfo(
         broker_id=row.broker_id,
         incarnation=row.incarnation,
@@ -151,7 +151,7 @@ def broker_values(value: BrokerInfo) -> dict[str, Any]:
 
 
 def partition_from_row(row: Row[Any]) -> PartitionInfo:
-    """A partition."""
+    """Converts a row of `topic_partition`."""
     return PartitionInfo(
         partition=row.partition,
         replicas=tuple(row.replicas),
@@ -169,7 +169,7 @@ def partition_from_row(row: Row[Any]) -> PartitionInfo:
 
 
 def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any]:
-    """A partition as columns."""
+    """Returns a partition's column values."""
     return {
         "topic_id": topic_id,
         "partition": value.partition,
@@ -190,7 +190,7 @@ def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any
 async def load_brokers(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> tuple[BrokerInfo, ...]:
-    """Brokers by id."""
+    """Returns the brokers that meet conditions, sorted by id."""
     rows = await connection.execute(select(broker).where(*conditions).order_by(broker.c.broker_id))
     return tuple(broker_from_row(row) for row in rows)
 
@@ -222,7 +222,7 @@ async def live_broker_epochs(connection: AsyncConnection) -> dict[int, int]:
 async def load_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> tuple[TopicInfo, ...]:
-    """Topics that meet conditions on the topic table, by name, with their partitions."""
+    """Returns the topics that meet conditions on the topic table, with their partitions, sorted by name."""
     topics = (
         await connection.execute(select(topic).where(*conditions).order_by(topic.c.name))
     ).all()
@@ -261,7 +261,7 @@ async def load_topics(
 async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> list[StoredPartition]:
-    """Partitions that meet conditions."""
+    """Returns the partitions that meet conditions, sorted by topic id and number."""
     # After a database rebuild, a replica that has yet to register is not known to be dead.
     registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
@@ -295,7 +295,7 @@ async def load_partitions(
 async def load_some_configs(
     connection: AsyncConnection, keys: Sequence[str], condition: ColumnElement[bool]
 ) -> dict[uuid.UUID, dict[str, str]]:
-    """By topic id, those of the given configs that are set on the topics that meet a condition."""
+    """Returns the values of some config keys by topic id, for the topics that meet a condition. Unset keys are left out."""
     query = select(topic.c.topic_id, *(topic.c.configs[key].astext for key in keys))
     return {
         topic_id: {key: value for key, value in zip(keys, values, strict=True) if value is not None}

@@ -38,7 +38,7 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', 
 
 
 async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
-    """Whether partitions of a topic are to be reopened; locks their rows until the end of the transaction.
+    """Returns whether a topic has deleted remote partitions to reopen, and locks their rows until the transaction ends.
 
     Raises:
         PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION); metadata keys `from`, `partition`.
@@ -53,7 +53,7 @@ async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.U
 async def reopen(
     connection: AsyncConnection, topic_id: uuid.UUID, *, now_ms: int, trace_id: str
 ) -> None:
-    """Reset fully deleted partitions so that they accept segments again."""
+    """Resets fully deleted partitions so that they accept segments again."""
     values: dict[str, Any] = {"topic_id": topic_id, "now_ms": now_ms, "trace_id": trace_id}
     await connection.execute(_REOPEN, values)
 

@@ -296,7 +296,7 @@ class SqlTopicStore:
                 connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
             )
         elif await known_topics.has_segments(connection, topic_id):
-            # It gave them up when it left tiering, which a rebuild may have forgotten.
+            # The topic gave up its segments when tiering was disabled, which a rebuild may have forgotten.
             await mark_topic(
                 connection,
                 topic_id,
@@ -369,7 +369,7 @@ async def _of_kept(
     new: NewTopic,
     partitions: Sequence[PartitionInfo],
 ) -> tuple[PartitionInfo, ...]:
-    """The partitions of a topic that returns from the trash. `given` is the request, and `new` what it became."""
+    """Returns the partitions of a topic that is restored from the trash. `given` is the request, and `new` its completed form."""
     connection = creation.changes.connection
     kept.check_request(given, new)
     if kept.is_tiered:
@@ -378,7 +378,7 @@ async def _of_kept(
 
 
 async def _configure_recovered(creation: _Creation, found: TopicInfo, new: NewTopic) -> TopicResult:
-    """Creating a topic under its id succeeds if a rebuild has just restored it, and adds the given settings and partitions."""
+    """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that creating it by id succeeds."""
     changes = creation.changes
     configs = configs_to_store({**found.configs, **new.configs}, found.configs, new.configs)
     await admit_conversion(changes.connection, found.name, before=found.configs, after=configs)
@@ -452,7 +452,7 @@ async def _grown(
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
-    """The topic with this name and id, if its expiration is still paused and its replicas fit the request."""
+    """Returns the topic with the requested name and id, if its expiration is still paused and its replicas fit the request."""
     if new.topic_id is None or new.assignments:
         return None
     found = await load_topics(
@@ -466,7 +466,10 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
 
 
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:
-    """Pauses expiration if existing remote segments would fall under a default: the retention, or for compacted ones the policy."""
+    """Returns a new topic's configs, with expiration paused if its existing segments would fall under a default.
+
+    The default in question is the retention time or, for compacted segments, the cleanup policy.
+    """
     if new.topic_id is None:
         return dict(new.configs)
     at_risk = []

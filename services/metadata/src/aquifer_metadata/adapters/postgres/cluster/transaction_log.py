@@ -193,7 +193,7 @@ class SqlTransactionLog:
 
 
 def transaction_values(transaction: Transaction) -> dict[str, Any]:
-    """A transaction as columns."""
+    """Returns a transaction's column values."""
     values = {column.name: getattr(transaction, column.name) for column in _COLUMNS}
     values |= {name: list(values[name]) for name in _PRODUCERS}
     values["phase"] = transaction.phase.value
@@ -205,7 +205,7 @@ def transaction_values(transaction: Transaction) -> dict[str, Any]:
 
 
 def transaction_from_row(row: Row[Any]) -> Transaction:
-    """A transaction."""
+    """Converts a row of `transaction_log`."""
     values = row._asdict()
     values |= {name: ProducerIdentity(*values[name]) for name in _PRODUCERS}
     values["phase"] = TransactionPhase(row.phase)

@@ -111,7 +111,7 @@ async def _snapshot(connection: AsyncConnection, version: int) -> ClusterUpdate:
 
 
 async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterUpdate | None:
-    """Changes in (after, until]; None if they were pruned, are too many or remove a broker."""
+    """Returns the changes in (after, until]; None if they were pruned, are too many or remove a broker."""
     if not 0 < after < until <= after + _MAX_VERSIONS_PER_DELTA:
         return None
     logged = (

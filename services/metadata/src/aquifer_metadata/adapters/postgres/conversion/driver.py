@@ -35,7 +35,7 @@ _IS_OBSOLETE: Final = conversion_report.c.topic_id.not_in(
 _HAS_WORK: Final = select(
     exists(select(topic.c.topic_id).where(IS_CONVERTING)), exists().where(_IS_OBSOLETE)
 )
-# The logs get the former leader's epoch, so the first home writes their bounds to the journal and its mirror.
+# The logs get the former leader's epoch. The first home has a higher one, and so writes the bounds to the journal and its mirror.
 _SEED: Final = text(f"""
 INSERT INTO coordinated_log (
   topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
@@ -48,7 +48,7 @@ _HOLD_REPORTS: Final = text(
 
 
 class ConversionDriver:
-    """Keeps no state, so any number of replicas may run one. The owner enters `loop`, and wakes it after a report."""
+    """Advances all conversions in `loop`, which the caller runs and wakes after a report. Any number of replicas may run one."""
 
     def __init__(self, database: Database, signal: ChangeSignal) -> None:
         self._database = database
@@ -75,7 +75,7 @@ class ConversionDriver:
 
 
 async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversion | None:
-    """Decides again under the cluster's lock. Returns the new state; None if there is no conversion any more."""
+    """Advances a conversion under the cluster's lock, and returns its new state; None if the conversion has ended."""
     changes, key = await change_log.begin(connection), to_uuid(topic_id)
     await connection.execute(_HOLD_REPORTS, {"topic_id": key})
     if not (situations := await load_situations(connection, topic_id)):
@@ -87,7 +87,7 @@ async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversi
     configs = requested_configs(stored) if state is None else {**stored, CONVERSION: str(state)}
     await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
     changes.topic_ids.add(key)
-    # Early, so that a coordinator owns it before producers wait.
+    # Create the shard early, so that a coordinator owns it before producers have to wait.
     await start_shard(connection)
     if state is None:
         await _hand_over(changes, now.topic)

@@ -1,4 +1,4 @@
-"""The leaders' reports, and all else that a conversion depends on."""
+"""Stores the leaders' progress reports, and loads the status of conversions."""
 
 import uuid
 from collections import defaultdict
@@ -27,12 +27,13 @@ from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.conversion.ports import ConversionStatus, Report
 
 IS_CONVERTING: Final = literal_column(f"configs ? '{CONVERSION}'", Boolean)
-"""A condition on topics. Its index does not match a key that is a parameter."""
+"""Matches topics that are being converted. The key is a literal, because the index does not match a parameter."""
 
 _NOW_MS: Final = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _PROGRESS: Final = ("conversion", "leader_epoch", "waits_for", "tiered_offset", "target_offset")
 _COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers")
-# It stays for the whole conversion: that leader is still a replica, and does not fetch the older records from a successor.
+# Marks that a leader lacked the start of its log. The mark stays for the whole conversion, because that leader is still a
+# replica, and does not fetch the older records from a successor.
 _WAS_PARTIAL: Final = -1
 # Needs no lock: a report counts only while its phase and leader epoch are the current ones.
 _REPORT: Final = text(f"""
@@ -78,7 +79,7 @@ class SqlConversionStore:
 async def load_situations(
     connection: AsyncConnection, topic_id: KafkaUuid | None = None
 ) -> list[ConversionStatus]:
-    """Of one topic or of all, by name."""
+    """Returns the status of one topic's conversion or of all, sorted by topic name."""
     chosen = () if topic_id is None else (topic.c.topic_id == to_uuid(topic_id),)
     if not (topics := await load_topics(connection, IS_CONVERTING, *chosen)):
         return []

@@ -30,7 +30,7 @@ CLUSTER = "cluster"
 
 _CHANNEL = "aquifer_metadata_change"
 OLDER_LISTEN = f'LISTEN "{_CHANNEL}"'
-"""How `pg_stat_activity` shows a service that does not know rewritten segments."""
+"""The query by which `pg_stat_activity` reveals a service of release 0.3.0 or earlier, which does not know rewritten segments."""
 _MAX_PAYLOAD_BYTES = 7900
 _ANY = "*"
 
@@ -46,7 +46,7 @@ class ChangeSignal:
     def __init__(
         self, database: Database, *, gather_s: float = 0.005, pause_s: float = 0.05
     ) -> None:
-        """Initialize.
+        """Does no I/O.
 
         Args:
             database: whose notifications are used.
@@ -76,7 +76,7 @@ class ChangeSignal:
         await self._stack.aclose()
 
     def changed(self, key: str) -> None:
-        """Signal that a change to `key` was committed."""
+        """Signals that a change to `key` was committed."""
         self._wake([key])
         self._unsent.add(key)
         self._sender.wake()
@@ -90,13 +90,13 @@ class ChangeSignal:
         return Subscription(self._polled if polled else self._waiting, key)
 
     async def poll_with(self, loop: SupervisedLoop) -> None:
-        """Runs the poll from now on until this is closed; idempotent. It runs at once when notifications were lost."""
+        """Runs the polling loop until this signal is closed, and wakes it whenever notifications were lost. Idempotent."""
         if self._poll is None:
             self._poll = loop
             await self._stack.enter_async_context(loop)
 
     def wake(self, key: str) -> None:
-        """Wake this process's waiters for a key."""
+        """Wakes this process's waiters for a key."""
         self._wake([key])
 
     def _wake(self, keys: Iterable[str]) -> None:
@@ -178,7 +178,7 @@ class Subscription:
             del self._waiting[self._key]
 
     async def wait(self, at_most_s: float | None = None) -> None:
-        """Wait for a change since the last call, or the timeout; None relies on the shared poll."""
+        """Waits for a change since the last call, or the timeout; None relies on the shared poll."""
         try:
             async with asyncio.timeout(at_most_s):
                 await self._event.wait()

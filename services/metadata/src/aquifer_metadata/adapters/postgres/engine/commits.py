@@ -34,7 +34,7 @@ class Commits:
     """
 
     def __init__(self, parameters: Mapping[str, Any], *, timeout_s: float) -> None:
-        """After `timeout_s`, a commit that does not wait for a standby loses its connection."""
+        """A commit loses its connection after `timeout_s`, unless it waits for a standby."""
         self._parameters = parameters
         self._timeout_s = timeout_s
         self._abandoned = TaskOwner()
@@ -77,7 +77,7 @@ class Commits:
                 await asyncio.gather(running, return_exceptions=True)
 
     async def _waits_for_standby(self) -> bool:
-        """Asks on a connection of its own: waiting commits may hold the whole pool."""
+        """Whether any commit waits for a standby. Uses its own connection, because waiting commits may hold the whole pool."""
         with suppress(psycopg.Error, TimeoutError):
             async with (
                 asyncio.timeout(_ASK_S),

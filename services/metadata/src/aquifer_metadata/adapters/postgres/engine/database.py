@@ -97,14 +97,14 @@ class Database:
     """A pool of tested connections, with transactions that are retried where that is safe.
 
     Attributes:
-        connections_opened: While it stays the same and `is_pooled` is false, statements go to the same run of the same server.
+        connections_opened: A count. While it is unchanged and `is_pooled` is false, statements reach the same run of the same server.
         is_pooled: A transaction pooler was seen, behind which the server may change at any time.
 
     Raises from `read`, `snapshot` and `write`:
         RemoteStorageUnavailableError: PostgreSQL does not respond (DATABASE_UNAVAILABLE).
         ConcurrentUpdateError: conflicts persisted through every attempt.
         PreconditionError: a table or column is missing (SCHEMA_MISMATCH).
-        InvalidRequestError: PostgreSQL does not hold such a text, or not as a key.
+        InvalidRequestError: a text contains NUL, or is too long for a key.
     """
 
     def __init__(self, options: DatabaseOptions, pools: PoolMetrics = POOLS) -> None:
@@ -185,7 +185,7 @@ class Database:
         return await self._repeat(work, transaction=_WRITE)
 
     async def write_contended(self, work: Work[T]) -> T:
-        """As `write`, for transactions that all lock one row. They queue without a connection, so a burst cannot exhaust the pool."""
+        """Runs a transaction that locks a much-used row. Callers queue without a connection, so a burst cannot exhaust the pool."""
         async with AsyncExitStack() as slot:
             try:
                 async with asyncio.timeout(
@@ -311,7 +311,7 @@ async def _connected(engine: AsyncEngine) -> AsyncConnection:
 
 
 async def _close(connection: AsyncConnection) -> None:
-    """A connection that was left in pipeline mode is discarded: its queries would seem to find no rows."""
+    """Returns a connection to the pool. One left in pipeline mode is discarded, because its queries would seem to find no rows."""
     assert connection.sync_connection is not None
     if not connection.invalidated:
         driver: Any = connection.sync_connection.connection.driver_connection
@@ -335,7 +335,7 @@ async def _make_transactional(connection: AsyncConnection, transaction: Mapping[
 
 @asynccontextmanager
 async def _discarded_if_read_only(connection: AsyncConnection) -> AsyncIterator[None]:
-    """Close a connection to a demoted primary, which the pool would otherwise keep reusing."""
+    """Closes a connection to a demoted primary, which the pool would otherwise keep reusing."""
     try:
         yield
     except DBAPIError as error:

@@ -21,7 +21,7 @@ _KEEPALIVE: Final = {
 
 
 def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
-    """Return the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
+    """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
 
     Raises:
         InvalidConfigurationError: the DSN is malformed. The message never quotes it.
@@ -41,7 +41,7 @@ def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
 
 
 def engine_url(parameters: Mapping[str, Any]) -> URL:
-    """Return the URL that labels an engine in telemetry; `parameters` override it when connecting."""
+    """Returns the URL that labels an engine in telemetry; `parameters` override it when connecting."""
     port = parameters.get("port", "").partition(",")[0].strip()
     return URL.create(
         _DRIVER,
@@ -80,7 +80,7 @@ def _parse_libpq(dsn: str) -> dict[str, Any]:
 
 
 def _parse_sqlalchemy(dsn: str) -> dict[str, Any]:
-    """Accept the spellings that only SQLAlchemy knows, such as `?host=a:5432&host=b:5432`."""
+    """Accepts the spellings that only SQLAlchemy knows, such as `?host=a:5432&host=b:5432`."""
     url = make_url(dsn)
     if url.drivername not in ("postgres", "postgresql", _DRIVER):
         raise ValueError("not a PostgreSQL URL")

@@ -20,7 +20,7 @@ SELECT current_setting('fsync') = 'on' AS fsync, ARRAY(
 
 
 async def durability_warnings(connection: AsyncConnection) -> list[str]:
-    """One sentence for each, with its remedy."""
+    """Returns a warning, with its remedy, for each setting that can lose commits."""
     found = (await connection.execute(_SETTINGS)).one()
     warnings = []
     if found.standbys:

@@ -25,7 +25,7 @@ _BY_LOGIN_TEXT: Final = {
 
 
 def describe(error: BaseException | None) -> str:
-    """Return a driver error's message on one line, followed by the remedy if one is known."""
+    """Returns a driver error's message on one line, followed by the remedy if one is known."""
     message = getattr(getattr(error, "diag", None), "message_primary", None) or str(error)
     message = " ".join(message.split())
     if state := getattr(error, "sqlstate", None):

@@ -19,7 +19,7 @@ _CHANGES_SEEN = "aquifer_changes_seen"
 
 
 def ping_idle_connections(engine: Engine) -> None:
-    """Make the pool ping connections that have been idle for a second, or unused since another one broke or was opened.
+    """Makes the pool ping connections that have been idle for a second, or unused since another one broke or was opened.
 
     Connections usually break together, and a single-statement write cannot be repeated on another one.
     """

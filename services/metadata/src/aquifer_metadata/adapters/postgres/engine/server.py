@@ -1,4 +1,4 @@
-"""What the service needs of the PostgreSQL server: its version and encoding."""
+"""Checks the version and encoding of the PostgreSQL server."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -32,7 +32,7 @@ class Server:
             )
 
     def warnings(self) -> list[str]:
-        """One sentence for each shortcoming, with its remedy."""
+        """Returns a warning, with its remedy, for each unsupported property of the server."""
         found = []
         if self.version < OLDEST_SUPPORTED:
             found.append(
@@ -47,6 +47,6 @@ class Server:
 
 
 async def describe_server(connection: AsyncConnection) -> Server:
-    """Asks the server, also through a pooler."""
+    """Reads the server's version and encoding. This also works through a pooler."""
     version, encoding = (await connection.execute(_SERVER)).one()
     return Server(version=version, encoding=encoding)

@@ -23,7 +23,7 @@ logger = structlog.get_logger(__name__)
 Pooling = Literal["auto", "session", "transaction"]
 
 SEARCH_PATH_MARK: Final = "Aquifer: created with the options of the DSN in effect"
-"""Comment on `alembic_version`. Tables without it come from the first release, which ignored the DSN's `options`."""
+"""Comment on `alembic_version`. Tables without it come from release 0.1.0, which ignored the DSN's `options`."""
 
 _SET_LOCAL: Final = "aquifer_set_local"
 _SESSION: Final = """
@@ -46,7 +46,7 @@ def create_engine(
     overrides: Mapping[str, object] | None = None,
     **engine_options: Any,
 ) -> AsyncEngine:
-    """Create an engine whose transactions run with the given server settings.
+    """Creates an engine whose transactions run with the given server settings.
 
     Args:
         pooling: whether a transaction pooler is in between.
@@ -93,7 +93,7 @@ def create_engine(
 
 
 async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooling) -> bool:
-    """Return whether to assume transaction pooling. A pooler announces a process id of its own at login."""
+    """Returns whether to assume transaction pooling. A pooler announces a process id of its own at login."""
     if pooling != "auto":
         return pooling == "transaction"
     cursor = await connection.execute("SELECT pg_backend_pid()")
@@ -101,12 +101,12 @@ async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooli
 
 
 def is_pooled(connection: Connection | AsyncConnection) -> bool:
-    """Return whether a connection of `create_engine` goes through a transaction pooler."""
+    """Returns whether a connection of `create_engine` goes through a transaction pooler."""
     return _SET_LOCAL in connection.info
 
 
 def apply_local_settings(connection: Connection) -> None:
-    """Apply a pooled connection's server settings to the current transaction."""
+    """Applies a pooled connection's server settings to the current transaction."""
     connection.exec_driver_sql(
         connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
     )
@@ -130,12 +130,12 @@ async def _settings(
 
 
 async def _first_release_schema(parameters: Mapping[str, Any]) -> str | None:
-    """Return the schema in which the first release created tables for this DSN, if it did."""
+    """Returns the schema in which release 0.1.0 created tables for this DSN, if it did."""
     without_options: dict[str, Any] = {**parameters, "options": ""}
     try:
         connection = await psycopg.AsyncConnection.connect(**without_options)
     except psycopg.OperationalError as error:
-        if "options" in str(error):  # a proxy that routes by them; the first release failed too
+        if "options" in str(error):  # a proxy that routes by them; release 0.1.0 failed too
             return None
         raise
     async with connection:

@@ -71,7 +71,7 @@ class WatchPoll:
                 del self._watched[key]
 
     async def run(self) -> None:
-        """Ensure that the poll is running; idempotent."""
+        """Ensures that the poll is running; idempotent."""
         await self._signal.poll_with(self._loop)
 
     async def _poll_once(self) -> None:

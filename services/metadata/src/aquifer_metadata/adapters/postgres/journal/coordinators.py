@@ -1,4 +1,4 @@
-"""Which coordinators run, and whether one ever has. Every claim records its caller, owner or standby."""
+"""Finds out which batch coordinators are running, and whether one ever has. Every lease claim records its caller, even a standby."""
 
 from typing import Final
 
@@ -41,7 +41,7 @@ async def require_coordinator(connection: AsyncConnection) -> None:
 
 
 async def describe_coordinators(connection: AsyncConnection) -> Coordinators:
-    """Those that have claimed within the length of a lease."""
+    """Describes the coordinators that have made a claim within the length of a lease."""
     if (row := (await connection.execute(_DESCRIBE)).one_or_none()) is None:
         raise not_initialized()
     return Coordinators(**row._asdict())

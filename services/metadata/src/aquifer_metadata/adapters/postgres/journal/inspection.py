@@ -1,4 +1,4 @@
-"""What coordinated partitions keep in the WAL, for operators. Deletion does not depend on it.
+"""Shows operators which WAL files the coordinated partitions still need. Deletion does not depend on this module.
 
 Rounds are read before chunks, so a checkpoint in between hides nothing.
 """
@@ -144,7 +144,7 @@ class SqlJournalInspection:
     async def _recent_entries(
         self, topic_id: KafkaUuid | None
     ) -> AsyncIterator[tuple[LogKey, bytes, int]]:
-        """The entries that no checkpoint covers, each with the WAL epoch of its round."""
+        """Yields the entries that no checkpoint covers, each with the WAL epoch of its round."""
         prefix = b"" if topic_id is None else topic_id.raw
         for info in await self._database.rows(_CHECKPOINTS):
             shard, after, head = info.shard, info.checkpoint_sequence, info.head_sequence

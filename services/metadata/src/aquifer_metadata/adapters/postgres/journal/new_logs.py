@@ -33,7 +33,7 @@ ON CONFLICT DO NOTHING
 
 
 async def start_shard(connection: AsyncConnection) -> None:
-    """Gives the coordinators a shard to claim, unless they have one."""
+    """Creates the shard that coordinators claim, unless it exists."""
     shard = insert(journal_shard).values(shard=ONLY_SHARD, head_hash=Head().hash)
     await connection.execute(shard.on_conflict_do_nothing())
 
@@ -41,7 +41,7 @@ async def start_shard(connection: AsyncConnection) -> None:
 async def start_logs(
     connection: AsyncConnection, partitions: Sequence[tuple[uuid.UUID, int]]
 ) -> None:
-    """Call it in the transaction that creates coordinated partitions, given as topic id and number.
+    """Starts the logs of coordinated partitions, given as topic id and number. Call it in the transaction that creates them.
 
     A log that exists stays as it is. A new one continues after the partition's remote segments and deleted records.
     """

@@ -1,4 +1,4 @@
-"""Drops the logs and chunks that no checkpoint will: those of deleted topics, and those that a pause of expiration kept."""
+"""Deletes journal data that checkpoints leave behind: that of deleted topics, and chunks kept while expiration was paused."""
 
 import uuid
 from collections.abc import Collection
@@ -25,7 +25,7 @@ WHERE x.end_offset <= l.released_offset AND NOT {TOPIC_PAUSED}"""
 
 
 def _delete_some(table: str, condition: str) -> TextClause:
-    """It skips what a checkpoint has locked, so the two cannot deadlock."""
+    """Builds a statement that deletes a batch of rows. It skips rows that a checkpoint has locked, so the two cannot deadlock."""
     return text(f"""
 DELETE FROM {table} WHERE ctid = ANY (ARRAY(
   SELECT x.ctid FROM {table} x {condition} AND NOT {DELETION_SUSPENDED}
@@ -58,7 +58,7 @@ WHERE p.topic_id = ANY (CAST(:topic_ids AS uuid[])) AND (r.topic_id, r.partition
 
 
 async def release_logs(database: Database) -> None:
-    """One pass in short transactions. Safe on several replicas at once."""
+    """Deletes all logs and chunks that are no longer needed, in short transactions. Safe on several replicas at once."""
     if not await database.scalar(_HAS_JOURNAL):
         return
     for statement in _RELEASES:
@@ -82,9 +82,9 @@ async def release_unknown_topic(connection: AsyncConnection, topic_id: uuid.UUID
 
 
 async def keep_leader_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
-    """Call it after marking topics for deletion, before their partitions go.
+    """Saves the leader epochs of coordinated partitions. Call it after marking their topics for deletion, before the rows are deleted.
 
-    An undo continues above these epochs. The journal ignores a home whose epoch is below one that it
+    A restored topic continues above these epochs. The journal ignores a leader whose epoch is below one that it
     has recorded, and no manager may have heard of that one.
     """
     await connection.execute(_KEEP_LEADER_EPOCHS, {"topic_ids": list(topic_ids)})

@@ -1,4 +1,4 @@
-"""Rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
+"""Stores the journal's rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
 
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
@@ -59,7 +59,7 @@ WHERE (owner = %(owner)s OR lease_expires_at <= clock_timestamp()) AND (%(impedi
   SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
 RETURNING shard
 """)
-# A standby that brokers ask claims at once, instead of at its next turn.
+# Publishes a standby's address. A standby claims the shard as soon as a broker asks it, instead of at its next interval.
 _RELEASE: Final = text("""
 UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
   SELECT address FROM coordinator c WHERE c.address <> s.address AND seen_at > now() - interval '3 seconds'
@@ -179,7 +179,7 @@ class SqlJournalStore:
                 await mark_outdated(changes, await load_state(connection))
             return head
 
-        # A standby of PostgreSQL that merely lags refuses the write.
+        # Marking is a write, so it fails on a PostgreSQL standby that merely lags.
         is_behind = await self._database.rows(_IS_BEHIND, values)
         if is_behind and (head := await self._database.write(work)) is not None:
             raise RemoteStorageUnavailableError(
@@ -283,7 +283,7 @@ def _shard(row: Sequence[Any]) -> ShardInfo:
 
 
 def _in_statements(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Splits by the size of the last field, so that each part is stored within the statement timeout."""
+    """Splits rows by the size of their last field, so that each part is stored within the statement timeout."""
     start = size_bytes = 0
     for end, element in enumerate(items, 1):
         size_bytes += 200 + len(element[-1])

@@ -23,7 +23,7 @@ _SET_LOCK_TIMEOUT = text("SELECT set_config('lock_timeout', :wait, false)")
 
 
 def build_index(name: str, table: str, columns: Sequence[str], where: str | None = None) -> None:
-    """Build an index concurrently; idempotent, even after an interruption.
+    """Builds an index concurrently; idempotent, even after an interruption.
 
     Commits the migration's earlier steps. Waits up to `index_wait_s` of `migrate` for older transactions,
     without blocking them.
@@ -47,7 +47,7 @@ def build_index(name: str, table: str, columns: Sequence[str], where: str | None
 
 
 def drop_index(name: str, table: str) -> None:
-    """Drop an index concurrently; idempotent."""
+    """Drops an index concurrently; idempotent."""
     with _outside_of_transactions():
         op.drop_index(name, table_name=table, postgresql_concurrently=True, if_exists=True)
 

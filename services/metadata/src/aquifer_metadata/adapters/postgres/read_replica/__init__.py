@@ -1,1 +1,1 @@
-"""The databases of a read replica and of its source."""
+"""Queries on the databases of a read replica and of its source."""

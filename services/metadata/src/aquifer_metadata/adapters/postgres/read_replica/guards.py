@@ -15,11 +15,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.tables import read_replica
 
 IS_READ_REPLICA: Final = exists(select(read_replica.c.id))
-"""A condition on the whole database."""
+"""True if this is the database of a read replica."""
 
 
 async def source_of(connection: AsyncConnection) -> str | None:
-    """The source's cluster id; None unless this is the database of a read replica."""
+    """Returns the cluster id of a read replica's source; None if this is not the database of a read replica."""
     source: str | None = await connection.scalar(select(read_replica.c.source_cluster_id))
     return source
 

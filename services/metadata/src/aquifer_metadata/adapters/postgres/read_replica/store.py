@@ -1,4 +1,4 @@
-"""`ReadReplicaStore` on PostgreSQL. A replica's partitions have homes, as coordinated ones do."""
+"""`ReadReplicaStore` on PostgreSQL. A read replica's partitions are placed like coordinated ones, on one broker each."""
 
 from collections import Counter
 from collections.abc import Sequence

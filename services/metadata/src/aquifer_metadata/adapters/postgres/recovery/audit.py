@@ -47,7 +47,7 @@ FROM (
 LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
 ORDER BY topic_id, partition
 """)
-# Those that retention has passed, and those of topics that are deleted for good.
+# Deletes the accepted gaps that retention has passed, and the gaps of topics that are deleted for good.
 _FORGET: Final = text(f"""
 DELETE FROM offset_gap g WHERE NOT EXISTS (
   SELECT FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition)
@@ -171,7 +171,7 @@ class SqlAuditStore:
 async def record_gaps(
     connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap], found: Sequence[Gap] = ()
 ) -> None:
-    """Merges gaps with a topic's recorded ones, and takes out the `found` offsets. Those that were accepted stay so. Idempotent."""
+    """Merges gaps with a topic's recorded ones, and removes the `found` offsets from those that are not accepted. Idempotent."""
     if not (numbers := {gap.partition for gap in (*gaps, *found)}):
         return
     taken = delete(offset_gap).where(

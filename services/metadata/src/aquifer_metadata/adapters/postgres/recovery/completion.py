@@ -81,7 +81,7 @@ log_start AS (
 UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM gap
 WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.start_offset
 """)
-# The same for a segment that is recorded although its data has not arrived.
+# Also resumes copying at a segment that is recorded although its data never arrived.
 _RESUME_COPY_AT_LOSS: Final = text("""
 UPDATE remote_log_epoch SET highest_offset = gap.start_offset - 1 FROM (
   SELECT min(greatest(start_offset, :local_start)) AS start_offset FROM offset_gap
@@ -165,7 +165,7 @@ async def _keep_adopted_strays(
 async def _align_logs(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
-    """Exactly the partitions of coordinated topics have a log, including those that the bucket says nothing of."""
+    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs."""
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
         for found, topic in zip(evidence, topics, strict=True)

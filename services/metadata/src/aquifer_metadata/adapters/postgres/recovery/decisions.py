@@ -53,12 +53,12 @@ class StoredDecision(BaseModel):
 
     @property
     def decision(self) -> Decision:
-        """Without the partitions."""
+        """The decision without its partitions."""
         return Decision(**self.model_dump(exclude={"partitions", "last_ended"}))
 
 
 async def prepared_transactions(connection: AsyncConnection) -> Sequence[str]:
-    """Names those that are decided, and may lack markers."""
+    """Returns a key for each transaction that is decided, and may still lack markers."""
     return (await connection.scalars(select(_NAME).where(_IS_PREPARED))).all()
 
 
@@ -69,7 +69,7 @@ async def has_unmarked_offsets(connection: AsyncConnection) -> bool:
 
 
 async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecision]:
-    """Those that an earlier rebuild has restored."""
+    """Returns the decisions that an earlier rebuild has restored."""
     query = select(transaction_log).where(_IS_RECOVERED).order_by(_COLUMNS.transactional_id)
     return list(map(_stored, await connection.execute(query)))
 
@@ -77,10 +77,11 @@ async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecisio
 async def await_markers(
     database: Database, prepared: Sequence[str]
 ) -> tuple[list[StoredDecision], int]:
-    """Waits a second for transactions to complete.
+    """Waits up to a second for prepared transactions to complete.
 
     Returns:
-        The decisions of those that do not, and the round of the journal that has the others' markers; 0 if that is mirrored.
+        The decisions of the transactions that did not complete, and the journal round that holds the markers of the
+        others, or 0 if that round is mirrored.
     """
     is_awaited = _IS_PREPARED & (any_(literal(list(prepared), ARRAY(Text))) == _NAME)
     # As in a takeover, the coordinator must write every marker again, in a higher epoch, before the next transaction.
@@ -111,7 +112,7 @@ async def replace_transactions(
 ) -> None:
     """Discards all transactional ids, whose outdated state could end a later transaction, and stores decisions instead.
 
-    Leaders apply them. `journaled` has the ids of coordinated topics, whose markers the rebuild writes itself.
+    Partition leaders apply the decisions. `journaled` has the ids of coordinated topics, whose markers the rebuild writes itself.
     """
     await connection.execute(delete(transaction_log))
     now_s = await connection.scalar(select(func.extract("epoch", func.now())))

@@ -17,10 +17,10 @@ WHERE topic_id = :topic_id AND p.delete_state IS NULL
 
 
 async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    """Call it once the stored segments are recorded. Idempotent.
+    """Marks the segments that topics had given up for deletion again. Call it once the stored segments are recorded. Idempotent.
 
     Tiering cannot be enabled again before all given-up segments are deleted. So a later copy shows that the manifest has missed
-    that change, which it then gets instead.
+    that change, and tiering is enabled in it instead.
     """
     for topic in manifest.topics:
         given_up_ms = max((partition.given_up_ms for partition in topic.partitions), default=0)
@@ -36,7 +36,7 @@ async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifes
 async def give_up(
     connection: AsyncConnection, topic_id: uuid.UUID, name: str, since_ms: int
 ) -> None:
-    """Marks the remote partitions of a topic that stays, but is not tiered."""
+    """Marks the remote partitions of a topic for deletion, because the topic is no longer tiered."""
     await mark_topic(
         connection,
         topic_id,

@@ -1,4 +1,4 @@
-"""Brings a cluster manifest up to date with the hand-overs of conversions."""
+"""Updates a cluster manifest from hand-overs, the records that a conversion stores in the bucket when it seals a topic."""
 
 from collections.abc import Sequence
 from operator import attrgetter
@@ -17,7 +17,7 @@ def apply_hand_overs(
     """Gives each topic the configs of a hand-over that is newer than the manifest, so that its conversion resumes.
 
     Returns:
-        The logs whose bounds the manifest may lack. Some can be of topics or partitions that it lacks too.
+        The sealed logs whose bounds the manifest may lack. It may lack their topics or partitions too.
     """
     topics = {topic.topic_id: topic for topic in manifest.topics}
     needed = []

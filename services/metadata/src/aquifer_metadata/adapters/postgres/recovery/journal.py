@@ -1,4 +1,4 @@
-"""The journal's part of a recovery. The `aquifer` command works it out from the bucket, and sends it in parts."""
+"""Stores a rebuilt journal. The `aquifer` command computes it from the bucket, and sends it in parts."""
 
 import uuid
 from collections import defaultdict
@@ -49,7 +49,10 @@ def known_logs(
     gaps: Mapping[uuid.UUID, Sequence[Gap]],
     decisions: Iterable[StoredDecision],
 ) -> list[KnownLog]:
-    """The coordinated partitions to restore. Their offsets are the stored manifest's: the database may hold an earlier attempt."""
+    """Returns the coordinated partitions to restore.
+
+    Their offsets come from the stored manifest, as the database may hold an earlier attempt.
+    """
     written = {
         (topic.topic_id, partition.partition): partition
         for topic in (stored.topics if stored else ())
@@ -89,7 +92,7 @@ def known_logs(
 
 
 async def hold_journal(connection: AsyncConnection, version: int, *, is_own: bool) -> None:
-    """Takes the shard from its owner until the last part is stored. The cluster's own rounds and chunks stay, as a further source."""
+    """Takes the shard's lease until the last part is stored. If the journal `is_own`, its rounds and chunks stay as a further source."""
     if not is_own:
         for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
             await connection.execute(delete(table))
@@ -102,7 +105,7 @@ async def hold_journal(connection: AsyncConnection, version: int, *, is_own: boo
 
 
 async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
-    """Returns whether it has completed the journal. See `RestoreJournal`."""
+    """Stores a part of the rebuilt journal, and returns whether that completed it. See `RestoreJournal`."""
     query = select(_SHARD.owner, _SHARD.head_hash).where(_SHARD.shard == ONLY_SHARD)
     shard = (await connection.execute(query)).one_or_none()
     if shard is None or shard.owner != _holder(part.version):
@@ -153,7 +156,7 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
 
 
 async def _release(connection: AsyncConnection, head: Head, wal_epoch: int) -> None:
-    """Every restore raises the WAL epoch, which therefore tells its chunks from older ones."""
+    """Sets the new head, deletes older rounds and chunks, and frees the lease. Each restore's chunks have a WAL epoch of their own."""
     chunk = tables.coordinated_chunk
     await connection.execute(delete(chunk).where(chunk.c.last_wal_epoch != wal_epoch))
     await connection.execute(delete(tables.journal))

@@ -38,7 +38,7 @@ class _Header(BaseModel):
 
 
 class _Partition(BaseModel):
-    """`given_up_ms` is set while tiering is switched off: the segments that were copied until then are to be deleted."""
+    """A partition. `given_up_ms` is set while tiering is disabled: the segments that were copied until then are to be deleted."""
 
     partition: int
     replicas: tuple[int, ...]
@@ -156,7 +156,7 @@ class ClusterManifest(_Header):
     SCRAM credentials are omitted because the manifest is not encrypted.
 
     Attributes:
-        brokers: Brokers with disks that are alive or have a replica. A coordinated partition's copy is none.
+        brokers: Brokers with disks that are alive or have a replica. Serving a coordinated partition does not count as one.
         excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
     """
 
@@ -219,8 +219,8 @@ SELECT t.topic_id, t.name, t.configs, (
   WHERE p.topic_id = t.topic_id) AS partitions
 FROM topic t ORDER BY t.name
 """)
-# The bounds as a rebuild may rely on them. It lacks the starts that are declared later, and may give other offsets to the records
-# of a coordinated partition that follow its checkpoint.
+# Only what a rebuild may rely on. It lacks log starts that are declared after the export, and may give other offsets
+# to the records that follow a coordinated partition's checkpoint.
 _BOUNDS: Final = text(f"""
 SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses,
   replace(b.basis, '{Basis.DECLARED}', '{Basis.RESTORED}') AS basis

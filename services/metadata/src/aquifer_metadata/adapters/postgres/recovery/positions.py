@@ -102,7 +102,7 @@ class SqlPositionStore:
 
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
-            # A restart shows the commits that were waiting for the standby. Once it has a later one, it has those too.
+            # A restart reveals commits that were still waiting for the standby. Once a new commit reaches the standby, so have they.
             await self._database.execute(_REWRITE_A_ROW)
         self._server_run = server_run
         return history
@@ -161,7 +161,7 @@ async def record_rebuild(connection: AsyncConnection) -> None:
 
 
 async def unconfirmed_epochs(connection: AsyncConnection) -> frozenset[tuple[int, int]]:
-    """The range of WAL epochs up to the last rebuild, while a coordinated topic awaits confirmation. A repeat may need them."""
+    """Returns the WAL epochs up to the last rebuild while a coordinated topic awaits confirmation, as a repeated rebuild may need them."""
     return frozenset((0, last) for last in await connection.scalars(_UNCONFIRMED_EPOCH))
 
 

@@ -51,7 +51,7 @@ from aquifer_metadata.domain.topic_names import collision_name
 _PRODUCER_ID_LEAD: Final = 2**40
 _OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset", "given_up_ms"}
 
-# The clock in microseconds is the floor that holds even when no copy of a counter survives. Broker epochs follow the version.
+# The current time in microseconds is a lower bound even when no copy of a counter survives. Broker epochs follow the version.
 # So do producer ids, because the store's owner record makes it rise even when two restores start from the same manifest. They
 # lead it by 12 days of the clock, which the lost database's may have been ahead.
 _RAISE_COUNTERS: Final = text(f"""
@@ -216,7 +216,7 @@ def _source(
 
 
 def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
-    """Those that an earlier attempt has reported are left out, because their objects may be back."""
+    """Returns the gaps to restore. Unaccepted ones from an earlier attempt are left out, because their objects may be back."""
     gaps = defaultdict(list)
     for recorded in (
         *(stored.gaps if stored else ()),
@@ -252,7 +252,7 @@ async def _copy_tables(
 
 
 def _restored_configs(configs: dict[str, str]) -> dict[str, str]:
-    """Segments are rebuilt into PostgreSQL, so a metadata topic, which may be lost too, is retired."""
+    """Pauses expiration. Also retires a metadata topic, which may be lost too: segments are rebuilt into PostgreSQL."""
     retired = {STATE_CONFIG: TopicState.RETIRED.value} if STATE_CONFIG in configs else {}
     return configs | retired | {EXPIRATION_PAUSED: "true"}
 

@@ -18,13 +18,13 @@ class RecoveryState:
     """Progress of exports and of a recovery.
 
     Attributes:
-        manifest_sequence: Of the last export. A stored manifest with a higher one proves that the database lost commits.
+        manifest_sequence: The number of the last export. A stored manifest with a higher one proves that the database lost commits.
         outdated: The database was found to have lost commits, and no rebuild has followed.
         awaited_brokers: Not empty while a recovery is in progress. May include `AWAITED_JOURNAL`.
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
-        excluded_topic_ids: See `ClusterManifest`.
-        unproven_topic_ids: See `RestoreClusterRequest`.
-        storage_claims: See `DescribeOwnerResponse`.
+        excluded_topic_ids: Deleted topics and other clusters' topics, which recovery must not adopt.
+        unproven_topic_ids: Stored topics that may belong to another cluster.
+        storage_claims: The storage service, not the caller of the restore, is to claim the bucket's owner record.
     """
 
     manifest_sequence: int = 0
@@ -37,7 +37,7 @@ class RecoveryState:
 
 
 async def load_state(connection: AsyncConnection) -> RecoveryState:
-    """Reads the state."""
+    """Reads the recovery state; the default if none was ever saved."""
     query = select(*(cluster_recovery.c[field.name] for field in fields(RecoveryState)))
     row = (await connection.execute(query)).one_or_none()
     return RecoveryState() if row is None else RecoveryState(**row._asdict())
@@ -51,7 +51,7 @@ async def save_state(connection: AsyncConnection, state: RecoveryState) -> None:
 
 
 async def running_brokers(connection: AsyncConnection) -> Sequence[int]:
-    """Brokers with an unexpired lease. In a restored backup, `alive` alone is out of date."""
+    """Returns the brokers with an unexpired lease. In a restored backup, `alive` alone is out of date."""
     query = select(broker.c.broker_id).where(broker.c.alive, broker.c.lease_expires_at > func.now())
     return sorted(await connection.scalars(query))
 

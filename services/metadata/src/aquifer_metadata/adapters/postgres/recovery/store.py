@@ -226,7 +226,7 @@ def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
 
 
 async def _newer_log(connection: AsyncConnection, report: LogReport) -> str:
-    """Describes a log that is newer than the database, if any. It is the only evidence on disks without a database position."""
+    """Describes a log that is newer than the database, if any. On disks without a database position, nothing else reveals a rollback."""
     columns = topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
     query = select(columns.topic_id, columns.partition, columns.leader_epoch).where(

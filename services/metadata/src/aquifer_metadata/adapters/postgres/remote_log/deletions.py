@@ -25,8 +25,9 @@ FIRST_PAGE: dict[str, Any] = {
     "marked_until_ms": _ANY_TIME_MS,
 }
 
-# The condition is that of the index. Deletions recorded by an earlier version have neither time nor broker.
-# The segments of a topic that exists go to the store's trash. Only the age of its mark protects a topic that an earlier release deleted.
+# The condition is that of the index. Deletions recorded before migration 0002 have neither time nor broker.
+# A topic that still exists needs no wait, because its segments go to the store's trash. A topic that release 0.4.0 or
+# earlier deleted has no row in `deleted_topic`, so only the age of its mark protects it.
 UNFINISHED = text(f"""
 SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
   coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id
@@ -110,7 +111,7 @@ async def mark_topic(
             the partitions.
         tiered: also mark partitions without known segments, since a first copy may be in flight.
         trace_id: for the history.
-        reason: likewise.
+        reason: for the history.
         partitions: also mark this many partitions of a topic that has no rows for them.
 
     Returns:

@@ -130,7 +130,7 @@ class FastPath:
         )
 
     async def has_effect(self, values: Mapping[str, Any]) -> bool:
-        """Tries one write; False: nothing has changed.
+        """Tries one write, and returns whether it applied. After False, nothing has changed.
 
         Raises:
             RemoteStorageUnavailableError: The outcome may be unknown.
@@ -234,5 +234,5 @@ def _bytea(value: bytes | None) -> str | None:
 
 
 def _is_of_one(error: Exception) -> bool:
-    """A value that PostgreSQL rejects affects one write, and rolls the statement back; an outage affects all."""
+    """Whether an error is caused by a single write, such as a rejected value, and not by an outage."""
     return isinstance(error, InvalidRequestError) or not isinstance(error, AquiferError)

@@ -16,7 +16,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.domain.kafka_clusters import KafkaTopic, LedPartition, StoredReport
 
 LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY sequence DESC LIMIT 1)"
-"""Of the segment `s`. Pruning keeps that event."""
+"""SQL for the reason of the last event of the segment `s`. Pruning keeps that event."""
 
 _REPORT: Final = text("""
 INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report)
@@ -156,7 +156,7 @@ class SqlKafkaClusters:
         return await self._database.write(work)
 
     async def _counts(self, topic_id: uuid.UUID) -> list[int]:
-        """In pages, so that no statement reads all segments of a large topic."""
+        """Counts a topic's finished, foreign and unchecked segments, in pages so that no statement reads all of a large topic."""
         totals, last = [0, 0, 0], (-1, 0)
         while True:
             [row] = await self._database.rows(

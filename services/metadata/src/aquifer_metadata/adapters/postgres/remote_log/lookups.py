@@ -25,7 +25,7 @@ FLOOR = """SELECT e.segment_id, e.start_offset, e.end_offset FROM remote_log_seg
   WHERE e.topic_id = {topic_id} AND e.partition = {partition} AND e.leader_epoch = {leader_epoch}
     AND e.start_offset <= {offset} AND e.referenced
   ORDER BY e.start_offset DESC LIMIT 1"""
-"""Referenced segments of an epoch never cover one another, so the last one that begins at or before an offset reaches furthest."""
+"""Selects the last referenced segment that begins at or before an offset. It reaches furthest, since none covers another."""
 
 _OF_QUESTION = FLOOR.format(
     topic_id="q.topic_id",

@@ -118,7 +118,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
-        """See `RemoteLogMetadataManager`; with FINISHED returns when the rows are gone, and a repeat continues."""
+        """With DELETE_PARTITION_FINISHED, returns once the rows are gone. A repeated call resumes their removal."""
         await self._writes.move_deletion(metadata)
         if metadata.state is RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
             await self.forgetting.forget(metadata.topic_id_partition)
@@ -220,11 +220,11 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
-        """See `RemoteLogMetadataManager`; followers need nothing here."""
+        """Fences older leaders. Followers need nothing here."""
         await self._writes.fence_older_leaders(leaders)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
-        """Do nothing: the metadata is kept."""
+        """Does nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
         """Whether PostgreSQL responds: one round trip, whatever the number of segments."""

@@ -39,11 +39,11 @@ class SqlSegmentOwnership:
         self._invalidated_s = 0.0
 
     def invalidate(self) -> None:
-        """Forget the cached state."""
+        """Forgets the cached state."""
         self._no_topic_until_s, self._invalidated_s = 0.0, time.monotonic()
 
     async def refresh(self) -> str | None:
-        """Read the state of the topic in use, if any."""
+        """Reads the state of the metadata topic in use, if any."""
         started_s = time.monotonic()
         state: str | None = await self._database.scalar(STATE_IN_USE)
         if state is not None:

@@ -52,7 +52,7 @@ class RemoteLogPruning:
     """Keeps the history bounded, whatever the number of changes."""
 
     def __init__(self, database: Database, clock: Clock, *, kept_ms: int, batch_size: int) -> None:
-        """Initialize.
+        """Does no I/O.
 
         Args:
             kept_ms: age at which a change may be pruned.

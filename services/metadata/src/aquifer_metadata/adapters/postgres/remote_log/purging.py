@@ -14,7 +14,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import PartitionKey, par
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 _GONE = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
-# A late caller finds that the partition accepts segments again and leaves it alone.
+# Locks the partition only while it is still deleted, so a late call leaves a reopened one alone.
 _HELD = f"""held AS MATERIALIZED (
   SELECT FROM remote_log_partition
   WHERE topic_id = :topic_id AND partition = :partition AND delete_state = {_FORGOTTEN} FOR UPDATE)"""
@@ -55,7 +55,7 @@ LIMIT 100
 
 
 class RemoteLogPurging:
-    """Removes the rows of partitions that lookups refuse already. Their events have version 0: no watch shows them."""
+    """Removes the rows of partitions whose deletion has finished. The events have version 0, so no watch shows them."""
 
     def __init__(self, database: Database, clock: Clock, *, batch_size: int) -> None:
         self._database = database
@@ -67,7 +67,7 @@ class RemoteLogPurging:
         await self._forget(partition_key(tip))
 
     async def forget_left_over(self) -> int:
-        """Resume interrupted purges; return the number of partitions."""
+        """Resumes interrupted purges, and returns the number of partitions."""
 
         keys = [PartitionKey(*row) for row in await self._database.rows(_LEFT_OVER)]
         for key in keys:

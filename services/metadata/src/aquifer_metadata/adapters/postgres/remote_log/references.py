@@ -79,7 +79,7 @@ async def reference(connection: AsyncConnection, values: Mapping[str, Any]) -> N
     """Makes a finished segment visible to lookups, and raises the highest offsets of its epochs.
 
     Args:
-        values: of `segment_values`, with `version`, the partition's version of this change.
+        values: the result of `segment_values`, plus the partition's `version` for this change.
     """
     await connection.execute(RAISE_HIGHEST_AND_DISPLACE, values)
     await connection.execute(REFERENCE, values)

@@ -119,18 +119,15 @@ class SqlRemoteStore:
         self._clock = clock
 
     async def binding(self) -> StoreBinding | None:
-        """The store that metadata describes."""
         rows = await self._read(_BINDING)
         return _binding(rows[0]) if rows else None
 
     async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:
-        """The binding, and the id that every caller gets for a new store until that binding changes."""
         row = await self._read_cluster(_ID_SEED)
         digest = hashlib.sha256(f"{row['cluster_id']} {row['revision']} {location}".encode())
         return _binding(row) if row["revision"] else None, str(KafkaUuid(digest.digest()[:16]))
 
     async def owner(self, topic_id: KafkaUuid | None) -> OwnerState:
-        """The cluster's identity, and whether it has this topic."""
         row = await self._read_cluster(_OWNER, topic_id=to_uuid(topic_id or KafkaUuid.ZERO))
         return OwnerState(**row)
 
@@ -139,14 +136,12 @@ class SqlRemoteStore:
         await self._database.execute(_ADMIT, values)
 
     async def sample_wal_files(self) -> tuple[str, list[str]]:
-        """The cluster id and the names of the newest pinned WAL files."""
         row = await self._read_cluster(_WAL_SAMPLE)
         return row["cluster_id"], row["names"]
 
     async def bind(
         self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
     ) -> None:
-        """Replace the expected binding, or raise `ConcurrentUpdateError`."""
         if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
                 f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file://ROOT/PREFIX"
@@ -167,25 +162,22 @@ class SqlRemoteStore:
             raise ConcurrentUpdateError("the store binding was changed concurrently; try again")
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
-        """The last finished segments of the most recently written partitions."""
         return _segments(await self._read(_SAMPLE))
 
     async def stalled_deletions(
         self, min_age_ms: int
     ) -> AsyncIterator[list[RemoteLogSegmentMetadata]]:
-        """Pages of unfinished deletions that no manager is responsible for."""
         before_ms, after = self._clock.now_ms() - min_age_ms, uuid.UUID(int=0)
         while rows := await self._read(_STALLED, before_ms=before_ms, after=after):
             yield _segments(rows)
             after = rows[-1]["segment_id"]
 
     async def partitions(self, topic: str) -> list[tuple[TopicIdPartition, bool]]:
-        """Partitions of all topics with a name, each with whether it has segments."""
         rows = await self._read(_PARTITIONS, topic=topic)
         return [(_partition(row), row["has_segments"]) for row in rows]
 
     async def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
-        """Pages of totals. Each is one statement, so that none reads all segments."""
+        """Reads each page in a statement of its own, so that none reads all segments."""
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
 
         while rows := await self._database.rows(_USAGE, values):

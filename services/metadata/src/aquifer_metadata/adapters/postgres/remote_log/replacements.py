@@ -39,7 +39,7 @@ from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TO
 _STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
-# Before the partition's lock, as a change of the topic takes them.
+# The topic is locked before the partition, in the same order as by a change of the topic.
 _LOCK_TOPIC: Final = text("SELECT FROM topic WHERE topic_id = :topic_id FOR SHARE")
 _CONDITIONS: Final = text(f"""
 SELECT t.configs, {TOPIC_PAUSED} OR {DELETION_SUSPENDED} AS is_recovering,

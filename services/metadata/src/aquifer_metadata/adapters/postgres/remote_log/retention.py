@@ -128,7 +128,7 @@ class _Candidates:
     found: list[tuple[int, int, RetentionCandidate]] = field(default_factory=list)
 
     def add(self, rows: _Rows, at: int) -> None:
-        """Add a page's candidates, given the column of their class. Pages must arrive in order."""
+        """Adds a page's candidates, given the column of their class. Pages must arrive in order."""
         for row in rows:
             if row[at]:
                 candidate = _candidate(self.tip, row[at:])

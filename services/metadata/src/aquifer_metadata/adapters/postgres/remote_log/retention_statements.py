@@ -5,7 +5,7 @@ and memory does not grow with the partition. Every step repeats the ORDER BY: it
 preserved, the planner would lose the order without it, and it stops PostgreSQL from inlining an expression at
 each use.
 
-Only this version knows replaced segments, which it leaves until their `kept_until`.
+Unlike the Python version, the SQL knows replaced segments, and leaves them until their `kept_until`.
 """
 
 from typing import Final
@@ -214,4 +214,4 @@ PLAN: Final = _statement(
     "survey t, expiry x",
     f"{_OTHERS} UNION ALL {_EXPIRED}",
 )
-"""Both in one statement, for a partition that fits in one page."""
+"""`SURVEY` and `EXPIRY` in one statement, for a partition that fits in one page."""

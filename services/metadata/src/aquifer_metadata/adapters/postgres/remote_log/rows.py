@@ -18,7 +18,7 @@ METADATA_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s
 METADATA_COLUMN_NAMES = tuple(
     name.strip().removeprefix("s.") for name in METADATA_COLUMNS.split(",")
 )
-"""The same as keys of a row."""
+"""The names of those columns in a result row."""
 
 SEGMENT_COLUMNS = f"s.topic_id, s.partition, {METADATA_COLUMNS}"
 """Includes the partition, for queries across partitions."""
@@ -37,7 +37,7 @@ class PartitionKey:
 
     @property
     def values(self) -> dict[str, Any]:
-        """As bind parameters."""
+        """The key as bind parameters."""
         return {"topic_id": self.topic_id, "partition": self.partition}
 
 
@@ -81,7 +81,7 @@ def changing_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
 
 
 def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMetadata:
-    """A segment of a partition that the caller named."""
+    """Converts a segment's row. The caller supplies the partition, since the row lacks the topic name."""
     # The history has rows from before there were rewrites.
     custom_metadata, rewrite = row["custom_metadata"], row.get("rewrite")
     return RemoteLogSegmentMetadata(
@@ -110,7 +110,7 @@ def segment_at_event(tip: TopicIdPartition, event: Columns) -> RemoteLogSegmentM
 
 
 def _rewrite_json(rewrite: SegmentRewrite) -> str:
-    """Replicas of an earlier release fail on a field that they do not know."""
+    """Encodes a rewrite without `erased_after`, because a service of release 0.4.0 fails on a field that it does not know."""
     return json.dumps(
         {key: value for key, value in asdict(rewrite).items() if key != "erased_after"}
     )

@@ -108,7 +108,7 @@ class RemoteLogWatch:
     async def _events(
         self, tip: TopicIdPartition, version: int, subscription: Subscription
     ) -> AsyncGenerator[PartitionChange, None]:
-        """Yield the history after a version, then new changes."""
+        """Yields the history after a version, then new changes."""
         while True:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
             for row in rows:
@@ -140,7 +140,7 @@ class RemoteLogWatch:
             yield change
 
     async def _versions(self, tip: TopicIdPartition) -> tuple[int, int]:
-        """The version now, and the one up to which changes may have been pruned."""
+        """Returns the partition's current version, and the version up to which changes may have been pruned."""
         rows = await self._rows(_CURRENT_VERSION, tip)
         return (rows[0]["version"], rows[0]["history_from_version"] or 0) if rows else (0, 0)
 

@@ -60,7 +60,7 @@ async def apply_update(
 async def find_segment(
     connection: AsyncConnection, segment_id: RemoteLogSegmentId
 ) -> RemoteLogSegmentMetadata | None:
-    """The segment; None if it is missing or belongs to another partition."""
+    """Returns a segment's metadata; None if it is missing or belongs to another partition."""
     values = {"segment_id": segment_uuid(segment_id)}
     row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
     if row is None or tip_of(row, segment_id.topic_id_partition) is None:
@@ -69,7 +69,7 @@ async def find_segment(
 
 
 def tip_of(row: Columns, tip: TopicIdPartition) -> TopicIdPartition | None:
-    """The partition, if the row belongs to it."""
+    """Returns `tip` if the row belongs to that partition, otherwise None."""
     key = partition_key(tip)
     return tip if (row["topic_id"], row["partition"]) == (key.topic_id, key.partition) else None
 
@@ -89,7 +89,7 @@ async def retire_replaced(
     *,
     keep_ms: int,
 ) -> None:
-    """If a rewritten segment has just been finished, by a manager or a rebuild, starts the deletion of those that it replaces."""
+    """Starts the deletion of the segments that a rewritten one replaces, once a manager or a rebuild has finished it."""
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
     for other in await find_overlapping(connection, segment):

@@ -190,7 +190,10 @@ class RemoteLogWrites:
         return done
 
     async def _write(self, tip: TopicIdPartition, work: Work[bool]) -> None:
-        """Runs a change. One that changes nothing still costs a version, and still fences older leaders."""
+        """Runs a transaction, and signals watchers if it reports a change.
+
+        Without one it still takes a version and fences older leaders.
+        """
         if await self._database.write(work):
             self._signal.changed(partition_signal(tip))
 
@@ -205,7 +208,7 @@ class RemoteLogWrites:
 async def _deletion_before(
     connection: AsyncConnection, partition: Columns, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
-    """The state of a deletion. Late calls still see one that finished before tiering was re-enabled."""
+    """Returns the state of a partition's deletion. Late calls still see one that finished before tiering was re-enabled."""
     state = _delete_state(partition)
     if state is None and await connection.scalar(statements.DELETED_BEFORE, values):
         return _FORGOTTEN
@@ -215,7 +218,10 @@ async def _deletion_before(
 async def _check_may_be_marked(
     connection: AsyncConnection, metadata: RemotePartitionDeleteMetadata, values: Mapping[str, Any]
 ) -> None:
-    """Deleting a topic or disabling its tiering marks it. If it exists unmarked, this is a broker's late report of a deletion that was undone."""
+    """Refuses to mark a partition whose topic exists.
+
+    Deleting a topic or disabling its tiering marks it directly, so this is a broker's late report of a deletion that was undone.
+    """
     if await connection.scalar(statements.TOPIC_EXISTS, values):
         raise InvalidStateTransitionError(
             f"{metadata.topic_id_partition} exists; delete the topic or disable its tiering instead",

@@ -1,4 +1,4 @@
-"""Allots the topics that get segments from the trash."""
+"""Reserves the topics that receive segments from the trash."""
 
 import json
 import uuid
@@ -81,7 +81,7 @@ async def reserve(
     max_partitions: int,
     grace_ms: int,
 ) -> Reservation:
-    """See `ReserveRestoredTopic`. The caller holds the cluster's lock."""
+    """Reserves a topic id for the segments of `source`; see `ReserveRestoredTopic`. The caller holds the cluster's lock."""
     check_topic_name(name)
     check_new_name(NewTopic(name=name))
     await check_topics_writable(connection)

@@ -76,7 +76,7 @@ async def append_finished(
     now_ms: int,
     trace_id: str,
 ) -> bool:
-    """See `RecordRestoredSegments`. Returns whether they were recorded. There is at least one."""
+    """Records one or more segments as finished, and returns whether they met the conditions of `RecordRestoredSegments`."""
     where = segments[0].topic_id_partition
     key = partition_key(where).values
     ids = {segment_uuid(segment.segment_id) for segment in segments}

@@ -195,7 +195,7 @@ class SqlWalCatalog:
 
 
 def pin_reason(row: Row[Any]) -> PinReason:
-    """From a partition's `leader`, `delete_state`, `paused`, and whether its oldest pin is `recent`."""
+    """Returns why a partition pins files, from its `leader`, `delete_state`, `paused`, and whether its oldest pin is `recent`."""
     if row.leader is None:
         return PinReason.UNKNOWN_TOPIC if row.delete_state is None else PinReason.TOPIC_DELETING
     if row.paused:

@@ -8,4 +8,4 @@ DELETION_SUSPENDED: Final = (
     "EXISTS (SELECT FROM cluster_recovery WHERE outdated OR cardinality(awaited_brokers) > 0)"
 )
 TOPIC_PAUSED: Final = f"coalesce(lower(trim(t.configs ->> '{EXPIRATION_PAUSED}')) = 'true', false)"
-"""Of the topic `t`."""
+"""True if the expiration of the topic `t` is paused."""
