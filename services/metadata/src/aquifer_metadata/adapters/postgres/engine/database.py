@@ -156,7 +156,9 @@ class Database:
 
         await self.rows(_NOTIFY, {"channel": channel, "payload": payload})
 
-    async def rows(self, query: Executable, values: _Values | None = None) -> Sequence[Row[Any]]:
+    async def rows(
+        self, query: Executable, values: _Values | None = None
+    ) -> Sequence[Row[*tuple[Any, ...]]]:
         """Runs one query as `read` does, and returns its rows."""
         return (await self.read(lambda connection: connection.execute(query, values))).all()
 
