@@ -169,7 +169,9 @@ class LogDescription(_message.Message):
     local_segments: _builtins.int
     """Number of local segments."""
     released_offset: _builtins.int
-    """No replica of a diskless partition starts from a remote segment below it, so those may be rewritten. Earlier releases omit it."""
+    """Remote segments of a diskless partition below this offset may be rewritten, because no replica starts from them. Releases before
+    0.4.0 omit it.
+    """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -188,7 +190,7 @@ class LogDescription(_message.Message):
 
     @_builtins.property
     def active_segment(self) -> Global___ActiveSegment:
-        """Present if segments were requested and the active one has records. Earlier releases omit it."""
+        """Present if segments were requested and the active one has records. Releases before 0.3.0 omit it."""
 
     def __init__(
         self,
@@ -353,7 +355,7 @@ Global___ListLogUsageRequest: _TypeAlias = ListLogUsageRequest  # noqa: Y015
 
 @_typing.final
 class LogUsage(_message.Message):
-    """Where the records of one replica or copy are. Sizes count a placeholder as the batch that it refers to, except `disk_bytes`."""
+    """Storage use of one local log. Sizes count a placeholder as the batch that it refers to, except `disk_bytes`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -391,7 +393,7 @@ class LogUsage(_message.Message):
     segment_ms: _builtins.int
     """Effective `segment.ms`."""
     records_per_batch: _builtins.float
-    """Average in a recent segment; 0: unknown."""
+    """Average records per batch in a recent segment; 0: unknown."""
     @_builtins.property
     def wal(self) -> Global___WalUsage:
         """Absent if the log needs no WAL file."""
@@ -464,7 +466,7 @@ Global___WalUsage: _TypeAlias = WalUsage  # noqa: Y015
 
 @_typing.final
 class LogGrowth(_message.Message):
-    """What a log has gained since the earliest timestamp that the broker has in memory."""
+    """How much a log has grown since the earliest timestamp that the broker has in memory."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -472,9 +474,9 @@ class LogGrowth(_message.Message):
     START_OFFSET_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     since_ms: _builtins.int
-    """That timestamp."""
+    """The start of the period."""
     start_offset: _builtins.int
-    """First offset gained."""
+    """First offset appended in the period."""
     size_bytes: _builtins.int
     """Bytes from there to the log end."""
     def __init__(
@@ -672,7 +674,7 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     have replaced its records since. Absent: unconditional.
     """
     declares_log_starts: _builtins.bool
-    """The manager calls `DeclareLogStarts` before retention raises a start. For an older one, the broker declares every start."""
+    """True if the manager calls `DeclareLogStarts` before retention raises a start. Otherwise (0.4.0 and earlier) the broker does."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -919,7 +921,7 @@ Global___ProducerBehind: _TypeAlias = ProducerBehind  # noqa: Y015
 
 @_typing.final
 class ListSignInFindingsRequest(_message.Message):
-    """Requests what keeps clients from signing in."""
+    """Requests the broker's authentication problems."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -936,7 +938,7 @@ Global___ListSignInFindingsRequest: _TypeAlias = ListSignInFindingsRequest  # no
 
 @_typing.final
 class ListSignInFindingsResponse(_message.Message):
-    """What keeps clients from signing in."""
+    """The problems that keep clients from authenticating."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -994,11 +996,11 @@ class ListLedOffsetsResponse(_message.Message):
     FINDINGS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedOffsets]:
-        """Those that are served."""
+        """The partitions that the broker serves."""
 
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
-        """What keeps consumers from reading."""
+        """Problems that keep consumers from reading."""
 
     def __init__(
         self,
@@ -1016,7 +1018,7 @@ Global___ListLedOffsetsResponse: _TypeAlias = ListLedOffsetsResponse  # noqa: Y0
 
 @_typing.final
 class LedOffsets(_message.Message):
-    """Where a leader reads a partition's records."""
+    """The offsets at which a leader expects a partition's records in remote storage."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1040,7 +1042,7 @@ class LedOffsets(_message.Message):
 
     @_builtins.property
     def bounds(self) -> Global___LedBounds:
-        """Unset on older brokers, and in a read replica."""
+        """Unset by release 0.4.0 and earlier, and in a read replica."""
 
     def __init__(
         self,
@@ -1134,7 +1136,7 @@ Global___FindWalOffsetsRequest: _TypeAlias = FindWalOffsetsRequest  # noqa: Y015
 
 @_typing.final
 class FindWalOffsetsResponse(_message.Message):
-    """What their loss costs."""
+    """The offsets that depend on the named files."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1146,7 +1148,7 @@ class FindWalOffsetsResponse(_message.Message):
 
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """If the request names none: the oldest 20,000 files that the partition needs."""
+        """If the request names no files: the oldest 20,000 that the partition needs."""
 
     def __init__(
         self,
@@ -1164,7 +1166,7 @@ Global___FindWalOffsetsResponse: _TypeAlias = FindWalOffsetsResponse  # noqa: Y0
 
 @_typing.final
 class EndHangingTransactionsRequest(_message.Message):
-    """An operator's decision."""
+    """An operator's decision to commit or abort a producer's hanging transactions."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1175,7 +1177,7 @@ class EndHangingTransactionsRequest(_message.Message):
     producer_id: _builtins.int
     """Producer id."""
     commit: _builtins.bool
-    """False aborts."""
+    """True commits; false aborts."""
     topic: _builtins.str
     """Empty: all topics."""
     partition: _builtins.int
@@ -1200,14 +1202,14 @@ Global___EndHangingTransactionsRequest: _TypeAlias = EndHangingTransactionsReque
 
 @_typing.final
 class EndHangingTransactionsResponse(_message.Message):
-    """What was ended."""
+    """The transactions that were ended."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     PARTITIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
-        """Each got a marker."""
+        """The partitions that got a marker."""
 
     def __init__(
         self,

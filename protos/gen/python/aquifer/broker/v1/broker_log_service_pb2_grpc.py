@@ -122,7 +122,7 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListLogUsage(self, request, context):
-        """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
+        """Lists how much of each local log is on disk, in WAL files and not yet tiered. Logs in a failed log dir are omitted. Changes nothing.
 
         Errors: only the common ones.
         """
@@ -181,8 +181,8 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListSignInFindings(self, request, context):
-        """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
-        does, which takes up to 6 s.
+        """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
+        30 s, it first does, which takes up to 6 s.
 
         Errors: only the common ones.
         """
@@ -200,7 +200,7 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FindWalOffsets(self, request, context):
-        """Returns the offsets that a led partition can read only from certain WAL files.
+        """Returns the offsets that a partition would lose without the given WAL files.
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.

@@ -48,7 +48,7 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     ListLogUsage: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLogUsageRequest, _broker_log_service_pb2.ListLogUsageResponse]
-    """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
+    """Lists how much of each local log is on disk, in WAL files and not yet tiered. Logs in a failed log dir are omitted. Changes nothing.
 
     Errors: only the common ones.
     """
@@ -83,8 +83,8 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     ListSignInFindings: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListSignInFindingsRequest, _broker_log_service_pb2.ListSignInFindingsResponse]
-    """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
-    does, which takes up to 6 s.
+    """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
+    30 s, it first does, which takes up to 6 s.
 
     Errors: only the common ones.
     """
@@ -94,7 +94,7 @@ class BrokerLogServiceStub:
     Errors: none beyond the service's.
     """
     FindWalOffsets: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.FindWalOffsetsRequest, _broker_log_service_pb2.FindWalOffsetsResponse]
-    """Returns the offsets that a led partition can read only from certain WAL files.
+    """Returns the offsets that a partition would lose without the given WAL files.
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
@@ -126,7 +126,7 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     ListLogUsage: _aio.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLogUsageRequest, _broker_log_service_pb2.ListLogUsageResponse]  # type: ignore[assignment]
-    """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
+    """Lists how much of each local log is on disk, in WAL files and not yet tiered. Logs in a failed log dir are omitted. Changes nothing.
 
     Errors: only the common ones.
     """
@@ -161,8 +161,8 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     ListSignInFindings: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListSignInFindingsRequest, _broker_log_service_pb2.ListSignInFindingsResponse]  # type: ignore[assignment]
-    """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
-    does, which takes up to 6 s.
+    """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
+    30 s, it first does, which takes up to 6 s.
 
     Errors: only the common ones.
     """
@@ -172,7 +172,7 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: none beyond the service's.
     """
     FindWalOffsets: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.FindWalOffsetsRequest, _broker_log_service_pb2.FindWalOffsetsResponse]  # type: ignore[assignment]
-    """Returns the offsets that a led partition can read only from certain WAL files.
+    """Returns the offsets that a partition would lose without the given WAL files.
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.
@@ -213,7 +213,7 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.ListLogUsageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_broker_log_service_pb2.ListLogUsageResponse], _abc.AsyncIterator[_broker_log_service_pb2.ListLogUsageResponse]]:
-        """Lists where the records of this broker's replicas and copies are. Logs in a failed log dir are omitted. Changes nothing.
+        """Lists how much of each local log is on disk, in WAL files and not yet tiered. Logs in a failed log dir are omitted. Changes nothing.
 
         Errors: only the common ones.
         """
@@ -284,8 +284,8 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.ListSignInFindingsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.ListSignInFindingsResponse, _abc.Awaitable[_broker_log_service_pb2.ListSignInFindingsResponse]]:
-        """Lists what keeps clients from signing in. If the broker has not tried to read an identity provider's keys for 30 s, it first
-        does, which takes up to 6 s.
+        """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
+        30 s, it first does, which takes up to 6 s.
 
         Errors: only the common ones.
         """
@@ -307,7 +307,7 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.FindWalOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.FindWalOffsetsResponse, _abc.Awaitable[_broker_log_service_pb2.FindWalOffsetsResponse]]:
-        """Returns the offsets that a led partition can read only from certain WAL files.
+        """Returns the offsets that a partition would lose without the given WAL files.
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): this broker does not lead the partition.

@@ -18,7 +18,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class LogBounds(_message.Message):
-    """What a partition's home broker decides. No field ever falls."""
+    """A coordinated log's start and tiering progress, as set by its home (the broker that leads it). No field ever decreases."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

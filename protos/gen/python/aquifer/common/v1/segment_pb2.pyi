@@ -246,7 +246,7 @@ Global___RemoteLogSegmentMetadata: _TypeAlias = RemoteLogSegmentMetadata  # noqa
 
 @_typing.final
 class SegmentRewrite(_message.Message):
-    """What a merged or compacted segment says about itself."""
+    """The provenance of a merged or compacted segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -258,7 +258,7 @@ class SegmentRewrite(_message.Message):
     NEXT_HORIZON_MS_FIELD_NUMBER: _builtins.int
     ERASED_AFTER_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
-    """Allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0."""
+    """Assigned by the metadata service, and higher than that of every segment that it replaces. A broker's copy has 0."""
     merges: _builtins.int
     """The most times that any of its bytes was merged."""
     oldest_timestamp_ms: _builtins.int
@@ -266,11 +266,13 @@ class SegmentRewrite(_message.Message):
     deleted_below: _builtins.int
     """Batches below this log start offset were left out."""
     compacted_below: _builtins.int
-    """No earlier record has the key of a record below this offset; 0 if it was never compacted."""
+    """Compaction has reached this offset: a record below it has no predecessor with the same key. 0 if it was never compacted."""
     next_horizon_ms: _builtins.int
     """When its first tombstone or marker may be removed; -1 if none waits."""
     erased_after: _builtins.int
-    """The partition's generation before the last round that removed a tombstone or marker from it; 0 if none did. Only its manifest has this."""
+    """The partition's generation before the last compaction that removed a tombstone or marker from this segment; 0 if none did. Only
+    the segment's manifest has this field.
+    """
     def __init__(
         self,
         *,

@@ -116,10 +116,10 @@ class WriteMarkersRequest(_message.Message):
     batch_epoch: _builtins.int
     """No batch of the transaction has a lower producer epoch."""
     commit: _builtins.bool
-    """False aborts."""
+    """True commits; false aborts."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Logs."""
+        """Keys of the logs."""
 
     def __init__(
         self,
@@ -181,12 +181,12 @@ class FollowLogsRequest(_message.Message):
     opens: _builtins.bool
     """Starts the session."""
     positions: _builtins.bytes
-    """Positions that have changed, packed as in `aquifer_core.journal.following`. A home's bounds are recorded unless a later home has spoken."""
+    """Changed positions, packed as in `aquifer_core.journal.following`. Proposed bounds are recorded unless their leader epoch is stale."""
     max_wait_ms: _builtins.int
     """Longest wait for an update."""
     @_builtins.property
     def forgotten(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Logs to follow no longer."""
+        """Keys of the logs to stop following."""
 
     def __init__(
         self,
@@ -208,7 +208,7 @@ Global___FollowLogsRequest: _TypeAlias = FollowLogsRequest  # noqa: Y015
 
 @_typing.final
 class FollowLogsResponse(_message.Message):
-    """Updates. One is repeated until the session has a newer position for its log."""
+    """Updates of followed logs. An update is repeated until the session reports a newer position for its log."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -243,7 +243,7 @@ class SyncLogsRequest(_message.Message):
     """Also wait until the bucket's mirror has everything below the returned offsets."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Logs."""
+        """Keys of the logs."""
 
     def __init__(
         self,

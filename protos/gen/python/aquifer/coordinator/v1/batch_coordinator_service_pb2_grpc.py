@@ -72,7 +72,8 @@ class BatchCoordinatorServiceServicer:
     """
 
     def CommitBatches(self, request, context):
-        """Assigns offsets to stored batches. Idempotent while their files are above the floor; afterwards they are refused.
+        """Assigns offsets to batches in WAL files. Idempotent until the floor (the newest WAL epoch that takes no commits) reaches a
+        file's epoch; afterwards its batches are refused.
 
         Errors: only the common ones.
         """
@@ -90,7 +91,8 @@ class BatchCoordinatorServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FollowLogs(self, request, context):
-        """Returns what a broker's copies lack, waiting until there is something. A session remembers their positions. Idempotent.
+        """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
+        Idempotent.
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.

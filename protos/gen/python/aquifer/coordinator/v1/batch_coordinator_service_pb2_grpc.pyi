@@ -40,7 +40,8 @@ class BatchCoordinatorServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> BatchCoordinatorServiceAsyncStub: ...
     CommitBatches: _grpc.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.CommitBatchesRequest, _batch_coordinator_service_pb2.CommitBatchesResponse]
-    """Assigns offsets to stored batches. Idempotent while their files are above the floor; afterwards they are refused.
+    """Assigns offsets to batches in WAL files. Idempotent until the floor (the newest WAL epoch that takes no commits) reaches a
+    file's epoch; afterwards its batches are refused.
 
     Errors: only the common ones.
     """
@@ -50,7 +51,8 @@ class BatchCoordinatorServiceStub:
     Errors: only the common ones.
     """
     FollowLogs: _grpc.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.FollowLogsRequest, _batch_coordinator_service_pb2.FollowLogsResponse]
-    """Returns what a broker's copies lack, waiting until there is something. A session remembers their positions. Idempotent.
+    """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
+    Idempotent.
 
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
@@ -73,7 +75,8 @@ class BatchCoordinatorServiceAsyncStub(BatchCoordinatorServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     CommitBatches: _aio.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.CommitBatchesRequest, _batch_coordinator_service_pb2.CommitBatchesResponse]  # type: ignore[assignment]
-    """Assigns offsets to stored batches. Idempotent while their files are above the floor; afterwards they are refused.
+    """Assigns offsets to batches in WAL files. Idempotent until the floor (the newest WAL epoch that takes no commits) reaches a
+    file's epoch; afterwards its batches are refused.
 
     Errors: only the common ones.
     """
@@ -83,7 +86,8 @@ class BatchCoordinatorServiceAsyncStub(BatchCoordinatorServiceStub):
     Errors: only the common ones.
     """
     FollowLogs: _aio.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.FollowLogsRequest, _batch_coordinator_service_pb2.FollowLogsResponse]  # type: ignore[assignment]
-    """Returns what a broker's copies lack, waiting until there is something. A session remembers their positions. Idempotent.
+    """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
+    Idempotent.
 
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
@@ -109,7 +113,8 @@ class BatchCoordinatorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _batch_coordinator_service_pb2.CommitBatchesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_batch_coordinator_service_pb2.CommitBatchesResponse, _abc.Awaitable[_batch_coordinator_service_pb2.CommitBatchesResponse]]:
-        """Assigns offsets to stored batches. Idempotent while their files are above the floor; afterwards they are refused.
+        """Assigns offsets to batches in WAL files. Idempotent until the floor (the newest WAL epoch that takes no commits) reaches a
+        file's epoch; afterwards its batches are refused.
 
         Errors: only the common ones.
         """
@@ -131,7 +136,8 @@ class BatchCoordinatorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _batch_coordinator_service_pb2.FollowLogsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_batch_coordinator_service_pb2.FollowLogsResponse, _abc.Awaitable[_batch_coordinator_service_pb2.FollowLogsResponse]]:
-        """Returns what a broker's copies lack, waiting until there is something. A session remembers their positions. Idempotent.
+        """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
+        Idempotent.
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.

@@ -47,7 +47,7 @@ class AuditReportServiceServicer:
     """
 
     def GetAuditReport(self, request, context):
-        """Audits one topic, or a small cluster, now. Above 2,000 partitions it returns the last of the reports that it makes every 30 s.
+        """Audits one topic, or a small cluster, now. For more than 2,000 partitions it returns the latest periodic report, made every 30 s.
 
         Errors:
         * `UNAVAILABLE`: the audit has failed, because the metadata service is unavailable.

@@ -34,7 +34,7 @@ class AuditReportServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> AuditReportServiceAsyncStub: ...
     GetAuditReport: _grpc.UnaryUnaryMultiCallable[_audit_report_service_pb2.GetAuditReportRequest, _audit_report_service_pb2.GetAuditReportResponse]
-    """Audits one topic, or a small cluster, now. Above 2,000 partitions it returns the last of the reports that it makes every 30 s.
+    """Audits one topic, or a small cluster, now. For more than 2,000 partitions it returns the latest periodic report, made every 30 s.
 
     Errors:
     * `UNAVAILABLE`: the audit has failed, because the metadata service is unavailable.
@@ -46,7 +46,7 @@ class AuditReportServiceAsyncStub(AuditReportServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetAuditReport: _aio.UnaryUnaryMultiCallable[_audit_report_service_pb2.GetAuditReportRequest, _audit_report_service_pb2.GetAuditReportResponse]  # type: ignore[assignment]
-    """Audits one topic, or a small cluster, now. Above 2,000 partitions it returns the last of the reports that it makes every 30 s.
+    """Audits one topic, or a small cluster, now. For more than 2,000 partitions it returns the latest periodic report, made every 30 s.
 
     Errors:
     * `UNAVAILABLE`: the audit has failed, because the metadata service is unavailable.
@@ -61,7 +61,7 @@ class AuditReportServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _audit_report_service_pb2.GetAuditReportRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_audit_report_service_pb2.GetAuditReportResponse, _abc.Awaitable[_audit_report_service_pb2.GetAuditReportResponse]]:
-        """Audits one topic, or a small cluster, now. Above 2,000 partitions it returns the last of the reports that it makes every 30 s.
+        """Audits one topic, or a small cluster, now. For more than 2,000 partitions it returns the latest periodic report, made every 30 s.
 
         Errors:
         * `UNAVAILABLE`: the audit has failed, because the metadata service is unavailable.

@@ -361,7 +361,7 @@ class RegisterBrokerResponse(_message.Message):
     uses_metadata_topic: _builtins.bool
     """Whether the manager keeps segment metadata in the metadata topic."""
     limits_copies: _builtins.bool
-    """Whether the manager applies `copy_max_bytes_per_second`; earlier releases do not."""
+    """Whether the manager applies `copy_max_bytes_per_second`; releases before 0.3.0 do not."""
     def __init__(
         self,
         *,
@@ -1465,7 +1465,9 @@ class RunTaskRequest(_message.Message):
 
     @_builtins.property
     def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
-        """For scrubs: the partition's recorded gaps. A segment can span one without its records, so no orphan there is removed as a duplicate."""
+        """For scrubs: the partition's recorded gaps. A segment can span a gap without having its records, so an orphan within a gap is
+        never removed as a duplicate.
+        """
 
     def __init__(
         self,

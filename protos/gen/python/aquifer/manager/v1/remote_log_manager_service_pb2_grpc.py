@@ -241,7 +241,8 @@ class RemoteLogManagerServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CopySegmentAgain(self, request, context):
-        """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+        """Copies a rolled segment of the calling leader under a new id, even if metadata lists its offsets as copied. Returns when the
+        copy is finished.
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.

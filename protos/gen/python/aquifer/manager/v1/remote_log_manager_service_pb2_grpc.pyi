@@ -101,7 +101,8 @@ class RemoteLogManagerServiceStub:
     Errors: only the common ones.
     """
     CopySegmentAgain: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.CopySegmentAgainRequest, _remote_log_manager_service_pb2.CopySegmentAgainResponse]
-    """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+    """Copies a rolled segment of the calling leader under a new id, even if metadata lists its offsets as copied. Returns when the
+    copy is finished.
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
@@ -232,7 +233,8 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
     Errors: only the common ones.
     """
     CopySegmentAgain: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.CopySegmentAgainRequest, _remote_log_manager_service_pb2.CopySegmentAgainResponse]  # type: ignore[assignment]
-    """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+    """Copies a rolled segment of the calling leader under a new id, even if metadata lists its offsets as copied. Returns when the
+    copy is finished.
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.
@@ -420,7 +422,8 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_manager_service_pb2.CopySegmentAgainRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_manager_service_pb2.CopySegmentAgainResponse, _abc.Awaitable[_remote_log_manager_service_pb2.CopySegmentAgainResponse]]:
-        """Copies a rolled segment of the calling leader under a new id, whatever metadata has of its offsets. Returns when the copy is finished.
+        """Copies a rolled segment of the calling leader under a new id, even if metadata lists its offsets as copied. Returns when the
+        copy is finished.
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): no leader is registered here in that epoch.

@@ -103,7 +103,7 @@ class AuditServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListKnownBounds(self, request, context):
-        """Lists the last known bounds of the broker nodes' partitions. One that is absent has none yet, in version 0.
+        """Lists the last known bounds of the broker nodes' partitions. An unlisted partition has none yet, and its version is 0.
 
         Errors: none beyond the service's.
         """

@@ -1064,8 +1064,8 @@ class DescribeConfigsResponse(_message.Message):
 
     @_builtins.property
     def topic_defaults(self) -> Global___BrokerConfigs:
-        """Of a registered broker, `topic_defaults` as in its registration. Absent: unknown.
-        Of all brokers, the cluster's `num.partitions` and `default.replication.factor`; each is left out while a broker does not report it.
+        """For a registered broker, `topic_defaults` as in its registration. Absent: unknown.
+        For the empty broker name, the cluster's `num.partitions` and `default.replication.factor`; each is left out while a broker does not report it.
         """
 
     def __init__(
@@ -1597,13 +1597,13 @@ class WatchClusterMetadataResponse(_message.Message):
     wal_floor: _builtins.int
     """Leaders refuse batches from WAL files up to this epoch. Sent with `wal_epoch`; unset: -1."""
     database_position: _builtins.str
-    """Covers this message, as the trailer `aquifer-database-position` covers a unary response."""
+    """A database position that includes this message, like the trailer `aquifer-database-position` of a unary response."""
     fragment: _builtins.bytes
     """A slice of an encoded part that is too large for one message. Concatenate consecutive slices, and merge the result as a
     part. Never in the first or last message of a change.
     """
     cluster_identity: _builtins.str
-    """As the trailer `aquifer-cluster` of a unary response."""
+    """The cluster's identity, like the trailer `aquifer-cluster` of a unary response."""
     @_builtins.property
     def snapshot(self) -> Global___ClusterSnapshot:
         """Replaces the receiver's state."""
@@ -2002,11 +2002,11 @@ class DueOffsets(_message.Message):
     topic: _builtins.str
     """Topic name."""
     by_default_retention: _builtins.bool
-    """Whether one is due by the retention in the request."""
+    """Whether an offset is due by the retention in the request."""
     by_own_retention: _builtins.bool
-    """Whether one is due by its own retention."""
+    """Whether an offset is due by its own retention."""
     needs_upkeep: _builtins.bool
-    """Whether the retention of one has not started, or its topic is deleted."""
+    """Whether an offset's retention has not started, or its topic is deleted."""
     def __init__(
         self,
         *,
@@ -2113,7 +2113,7 @@ class ExpireOffsetsResponse(_message.Message):
 
     DELETED_FIELD_NUMBER: _builtins.int
     deleted: _builtins.int
-    """How many."""
+    """Number of deleted offsets."""
     def __init__(
         self,
         *,
@@ -2775,7 +2775,7 @@ class ClusterDefault(_message.Message):
     value: _builtins.str
     """The value on which the brokers last agreed."""
     dispute: _builtins.str
-    """Which brokers have another one. Unless it is empty, topics that rely on the default delete nothing."""
+    """Describes which brokers have another value. Unless it is empty, topics that rely on the default delete nothing."""
     is_changing: _builtins.bool
     """The dispute will end by itself, because every broker states the same new value."""
     def __init__(

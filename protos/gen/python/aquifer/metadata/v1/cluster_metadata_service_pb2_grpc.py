@@ -281,7 +281,7 @@ class ClusterMetadataServiceServicer:
 
     def CreateTopics(self, request, context):
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets a leader but no replicas. If all brokers are stateless,
         topics are coordinated by default.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
@@ -334,6 +334,7 @@ class ClusterMetadataServiceServicer:
 
     def AlterPartition(self, request, context):
         """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+        Deprecated: brokers call `AlterPartitions`.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
@@ -470,6 +471,7 @@ class ClusterMetadataServiceServicer:
 
     def GetTransactionState(self, request, context):
         """Reads the state of a transactional id.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
         Errors: only the common ones; a response without state means unknown.
         """
@@ -479,6 +481,7 @@ class ClusterMetadataServiceServicer:
 
     def PutTransactionState(self, request, context):
         """Writes the state of a transactional id; compare-and-set on its version.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the version has changed.

@@ -7,6 +7,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as _cluster_metadat
 from collections import abc as _abc
 from grpc import aio as _aio
 import abc as _abc_1
+import builtins as _builtins
 import grpc as _grpc
 import sys
 import typing as _typing
@@ -15,6 +16,11 @@ if sys.version_info >= (3, 11):
     from typing import Self as _Self
 else:
     from typing_extensions import Self as _Self
+
+if sys.version_info >= (3, 13):
+    from warnings import deprecated as _deprecated
+else:
+    from typing_extensions import deprecated as _deprecated
 
 _T = _typing.TypeVar("_T")
 
@@ -94,7 +100,7 @@ class ClusterMetadataServiceStub:
     """
     CreateTopics: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets a leader but no replicas. If all brokers are stateless,
     topics are coordinated by default.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
@@ -125,14 +131,17 @@ class ClusterMetadataServiceStub:
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
     """
-    AlterPartition: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]
-    """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def AlterPartition(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]:
+        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+        Deprecated: brokers call `AlterPartitions`.
 
-    Errors:
-    * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-    """
+        Errors:
+        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
+        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
+        """
     AlterPartitions: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]
     """Applies many `AlterPartition` changes in one transaction. Idempotent.
 
@@ -209,17 +218,23 @@ class ClusterMetadataServiceStub:
 
     Errors: only the common ones.
     """
-    GetTransactionState: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]
-    """Reads the state of a transactional id.
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def GetTransactionState(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]:
+        """Reads the state of a transactional id.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
-    Errors: only the common ones; a response without state means unknown.
-    """
-    PutTransactionState: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]
-    """Writes the state of a transactional id; compare-and-set on its version.
+        Errors: only the common ones; a response without state means unknown.
+        """
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def PutTransactionState(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]:
+        """Writes the state of a transactional id; compare-and-set on its version.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
-    Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
-    """
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
+        """
 
 @_typing.type_check_only
 class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
@@ -287,7 +302,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     """
     CreateTopics: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.CreateTopicsRequest, _cluster_metadata_service_pb2.CreateTopicsResponse]  # type: ignore[assignment]
     """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+    refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets a leader but no replicas. If all brokers are stateless,
     topics are coordinated by default.
 
     Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
@@ -318,14 +333,17 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
     """
-    AlterPartition: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]  # type: ignore[assignment]
-    """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def AlterPartition(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]:  # type: ignore[override]
+        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+        Deprecated: brokers call `AlterPartitions`.
 
-    Errors:
-    * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-    * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-    * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-    """
+        Errors:
+        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
+        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
+        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
+        """
     AlterPartitions: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]  # type: ignore[assignment]
     """Applies many `AlterPartition` changes in one transaction. Idempotent.
 
@@ -402,17 +420,23 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     Errors: only the common ones.
     """
-    GetTransactionState: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]  # type: ignore[assignment]
-    """Reads the state of a transactional id.
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def GetTransactionState(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]:  # type: ignore[override]
+        """Reads the state of a transactional id.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
-    Errors: only the common ones; a response without state means unknown.
-    """
-    PutTransactionState: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]  # type: ignore[assignment]
-    """Writes the state of a transactional id; compare-and-set on its version.
+        Errors: only the common ones; a response without state means unknown.
+        """
+    @_builtins.property
+    @_deprecated("""This method has been marked as deprecated using proto method options.""")
+    def PutTransactionState(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]:  # type: ignore[override]
+        """Writes the state of a transactional id; compare-and-set on its version.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
-    Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
-    """
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
+        """
 
 class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
@@ -531,7 +555,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.CreateTopicsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.CreateTopicsResponse]]:
         """Creates topics; partitions are spread over the live brokers. More replicas than `max_replication_factor` of the service are
-        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets one home instead of replicas. If all brokers are stateless,
+        refused with INVALID_REPLICATION_FACTOR. A coordinated partition gets a leader but no replicas. If all brokers are stateless,
         topics are coordinated by default.
 
         Reasons per topic: TOPIC_ALREADY_EXISTS, INVALID_TOPIC, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR, INVALID_CONFIGURATION. With a
@@ -587,6 +611,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
         """
 
+    @_deprecated("""Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.\nDeprecated: brokers call `AlterPartitions`.\n\nErrors:\n* `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.\n* `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.\n* `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.""")
     @_abc_1.abstractmethod
     def AlterPartition(
         self,
@@ -594,6 +619,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.AlterPartitionResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AlterPartitionResponse]]:
         """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
+        Deprecated: brokers call `AlterPartitions`.
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
@@ -749,6 +775,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors: only the common ones.
         """
 
+    @_deprecated("""Reads the state of a transactional id.\nDeprecated: brokers use `TransactionService`, whose state is separate.\n\nErrors: only the common ones; a response without state means unknown.""")
     @_abc_1.abstractmethod
     def GetTransactionState(
         self,
@@ -756,10 +783,12 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.GetTransactionStateResponse, _abc.Awaitable[_cluster_metadata_service_pb2.GetTransactionStateResponse]]:
         """Reads the state of a transactional id.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
         Errors: only the common ones; a response without state means unknown.
         """
 
+    @_deprecated("""Writes the state of a transactional id; compare-and-set on its version.\nDeprecated: brokers use `TransactionService`, whose state is separate.\n\nErrors:\n* `ABORTED` (CONCURRENT_UPDATE): the version has changed.""")
     @_abc_1.abstractmethod
     def PutTransactionState(
         self,
@@ -767,6 +796,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.PutTransactionStateResponse, _abc.Awaitable[_cluster_metadata_service_pb2.PutTransactionStateResponse]]:
         """Writes the state of a transactional id; compare-and-set on its version.
+        Deprecated: brokers use `TransactionService`, whose state is separate.
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the version has changed.

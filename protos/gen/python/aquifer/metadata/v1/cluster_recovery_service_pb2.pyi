@@ -126,7 +126,7 @@ class ExportManifestResponse(_message.Message):
     journal_sequence: _builtins.int
     """Store the manifest only once the journal's mirror has this round, which covers the markers behind its group offsets. 0: at once."""
     settled_version: _builtins.int
-    """Once the manifest is stored, the hand-overs up to this version are obsolete. 0 while a topic is sealed."""
+    """Once the manifest is stored, the conversions' hand-overs up to this version are obsolete. 0 while a topic is sealed."""
     def __init__(
         self,
         *,
@@ -175,7 +175,7 @@ class RestoreClusterRequest(_message.Message):
     owner_version: _builtins.int
     """Metadata version in the cluster's owner record, which the restore exceeds."""
     caller_claims: _builtins.bool
-    """The caller decides about the owner record, with `ClaimCluster`. Otherwise storage claims it if the cluster has stopped."""
+    """The caller claims the bucket's owner record with `ClaimCluster`. Otherwise the storage service does, if the cluster has stopped."""
     first_topic: _builtins.int
     """Limits the response's lists of topics to one page, which starts at this index. Ask for later pages in dry runs
     before the restore.
@@ -345,9 +345,9 @@ class KnownLog(_message.Message):
     leader_epoch: _builtins.int
     """Leader epoch at the time of the restored group offsets."""
     log_start_offset: _builtins.int
-    """Records below it are deleted."""
+    """Log start offset; the records below it are deleted."""
     end_offset: _builtins.int
-    """The mirror has reached it."""
+    """An end offset that the journal's mirror is known to have reached."""
     timestamp_type: _builtins.str
     """The topic's `message.timestamp.type`; empty if it sets none."""
     is_compacted: _builtins.bool

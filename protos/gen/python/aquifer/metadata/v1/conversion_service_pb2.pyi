@@ -37,7 +37,7 @@ class ReportConversionsRequest(_message.Message):
 
     @_builtins.property
     def log(self) -> _journal_service_pb2.CoordinatedLog:
-        """The log with which a sealed partition that is done starts in the journal. A long one continues in the next messages."""
+        """The initial journal state of a sealed partition that is fully tiered. A large one continues in the next messages."""
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ class ListConversionsResponse(_message.Message):
 
     @_builtins.property
     def finding(self) -> _health_pb2.Finding:
-        """Set if it makes no progress."""
+        """Set if the conversion is stuck."""
 
     def __init__(
         self,
@@ -198,7 +198,7 @@ class PendingConversionStep(_message.Message):
     reason: _builtins.str
     """`brokers`, `coordinator`, `recovery`, `confirmation`, `retry`, `leader`, or a value of `ConversionReport.waits_for`."""
     text: _builtins.str
-    """For people."""
+    """Human-readable description."""
     for_ms: _builtins.int
     """Time without progress."""
     def __init__(

@@ -82,7 +82,7 @@ Global___CompleteSegmentRebuildRequest: _TypeAlias = CompleteSegmentRebuildReque
 
 @_typing.final
 class CompleteSegmentRebuildResponse(_message.Message):
-    """The result of ending it."""
+    """The state of the database after the rebuild."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

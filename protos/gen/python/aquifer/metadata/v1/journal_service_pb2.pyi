@@ -56,7 +56,7 @@ class JournalHead(_message.Message):
     sequence: _builtins.int
     """0 before the first round."""
     hash: _builtins.bytes
-    """Covers that round and all before it."""
+    """Hash of that round and all before it."""
     def __init__(
         self,
         *,
@@ -93,7 +93,7 @@ class JournalShard(_message.Message):
     owner: _builtins.str
     """Id of the process whose lease is running; empty if there is none."""
     address: _builtins.str
-    """Where brokers reach it. Just after a release, the standby to ask; otherwise empty."""
+    """The owner's address. Without an owner it is empty, or just after a release the address of the standby to ask."""
     head_sequence: _builtins.int
     """Sequence of the last round."""
     head_hash: _builtins.str
@@ -172,7 +172,7 @@ class CoordinatedLog(_message.Message):
     END_OFFSET_FIELD_NUMBER: _builtins.int
     PRODUCERS_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
-    """Log."""
+    """Key of the log."""
     end_offset: _builtins.int
     """End offset."""
     producers: _builtins.bytes
@@ -210,7 +210,7 @@ class JournalChunk(_message.Message):
     LAST_WAL_EPOCH_FIELD_NUMBER: _builtins.int
     ENTRIES_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
-    """Log."""
+    """Key of the log."""
     start_offset: _builtins.int
     """First offset."""
     end_offset: _builtins.int
@@ -295,9 +295,9 @@ class ClaimShardsRequest(_message.Message):
     address: _builtins.str
     """Where brokers reach it."""
     problem: _builtins.str
-    """Why it cannot serve its shards, or a part of them; usually empty."""
+    """Why the caller cannot serve its shards, or a part of them; usually empty."""
     impediment: _builtins.str
-    """Why this process cannot work; usually empty. It then gets and renews no lease while another coordinator can."""
+    """Why the caller cannot work; usually empty. It then gets and renews no lease while another coordinator can work."""
     def __init__(
         self,
         *,
@@ -432,7 +432,7 @@ Global___AppendRoundResponse: _TypeAlias = AppendRoundResponse  # noqa: Y015
 
 @_typing.final
 class SyncJournalHeadRequest(_message.Message):
-    """What an owner knows."""
+    """The lease and the head that an owner believes to be current."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -462,7 +462,7 @@ Global___SyncJournalHeadRequest: _TypeAlias = SyncJournalHeadRequest  # noqa: Y0
 
 @_typing.final
 class SyncJournalHeadResponse(_message.Message):
-    """Both are current."""
+    """The lease and the head are current."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -629,7 +629,7 @@ class LogOffset(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
-    """Log."""
+    """Key of the log."""
     offset: _builtins.int
     """Offset."""
     def __init__(
@@ -817,7 +817,7 @@ class DescribeEpochUseResponse(_message.Message):
     """The lowest floor that a shard has checkpointed and mirrored."""
     @_builtins.property
     def used(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochRange]:
-        """What chunks need."""
+        """The epochs that journal chunks still refer to."""
 
     def __init__(
         self,

@@ -26,7 +26,9 @@ if _version_not_supported:
 
 
 class JournalServiceStub:
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -97,7 +99,9 @@ class JournalServiceStub:
 
 
 class JournalServiceServicer:
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -114,7 +118,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ClaimShards(self, request, context):
-        """Renews a coordinator's leases, and gives it the shards that have none. A lease that has ended continues in a new term.
+        """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
 
         Errors: only the common ones.
         """
@@ -123,7 +127,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseShard(self, request, context):
-        """Ends a lease, so that a standby need not wait, and directs brokers to one.
+        """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
 
         Errors: only the common ones.
         """
@@ -132,10 +136,10 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AppendRound(self, request, context):
-        """Adds a round onto the given head. It also succeeds if that very round is the head.
+        """Appends a round after the given head. It also succeeds if that round is the head already.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -145,17 +149,17 @@ class JournalServiceServicer:
         """Checks that a lease is running and that the head is the given one.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RequireRound(self, request, context):
-        """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+        """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
+        * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -274,7 +278,9 @@ def add_JournalServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class JournalService:
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.

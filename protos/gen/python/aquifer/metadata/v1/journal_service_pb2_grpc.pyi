@@ -27,7 +27,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class JournalServiceStub:
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -44,32 +46,32 @@ class JournalServiceStub:
     Errors: only the common ones.
     """
     ClaimShards: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]
-    """Renews a coordinator's leases, and gives it the shards that have none. A lease that has ended continues in a new term.
+    """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
 
     Errors: only the common ones.
     """
     ReleaseShard: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]
-    """Ends a lease, so that a standby need not wait, and directs brokers to one.
+    """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
 
     Errors: only the common ones.
     """
     AppendRound: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.AppendRoundRequest, _journal_service_pb2.AppendRoundResponse]
-    """Adds a round onto the given head. It also succeeds if that very round is the head.
+    """Appends a round after the given head. It also succeeds if that round is the head already.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     SyncJournalHead: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.SyncJournalHeadRequest, _journal_service_pb2.SyncJournalHeadResponse]
     """Checks that a lease is running and that the head is the given one.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     RequireRound: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]
-    """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+    """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
+    * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
     """
     ListRounds: _grpc.UnaryStreamMultiCallable[_journal_service_pb2.ListRoundsRequest, _journal_service_pb2.ListRoundsResponse]
     """Streams the rounds that are not checkpointed, or whose files can still be committed.
@@ -100,7 +102,9 @@ class JournalServiceStub:
 
 @_typing.type_check_only
 class JournalServiceAsyncStub(JournalServiceStub):
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -114,32 +118,32 @@ class JournalServiceAsyncStub(JournalServiceStub):
     Errors: only the common ones.
     """
     ClaimShards: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]  # type: ignore[assignment]
-    """Renews a coordinator's leases, and gives it the shards that have none. A lease that has ended continues in a new term.
+    """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
 
     Errors: only the common ones.
     """
     ReleaseShard: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]  # type: ignore[assignment]
-    """Ends a lease, so that a standby need not wait, and directs brokers to one.
+    """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
 
     Errors: only the common ones.
     """
     AppendRound: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.AppendRoundRequest, _journal_service_pb2.AppendRoundResponse]  # type: ignore[assignment]
-    """Adds a round onto the given head. It also succeeds if that very round is the head.
+    """Appends a round after the given head. It also succeeds if that round is the head already.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     SyncJournalHead: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.SyncJournalHeadRequest, _journal_service_pb2.SyncJournalHeadResponse]  # type: ignore[assignment]
     """Checks that a lease is running and that the head is the given one.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+    * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     RequireRound: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]  # type: ignore[assignment]
-    """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+    """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
 
     Errors:
-    * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
+    * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
     """
     ListRounds: _aio.UnaryStreamMultiCallable[_journal_service_pb2.ListRoundsRequest, _journal_service_pb2.ListRoundsResponse]  # type: ignore[assignment]
     """Streams the rounds that are not checkpointed, or whose files can still be committed.
@@ -169,7 +173,9 @@ class JournalServiceAsyncStub(JournalServiceStub):
     """
 
 class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Keeps each shard's rounds, checkpoint and lease. Every RPC is idempotent, and none waits for changes of the cluster.
+    """Stores each shard's rounds, checkpoint and lease. A round is the journal entries of one database commit, and the head is the last
+    round. The floor is the newest WAL epoch whose files take no more commits. Every RPC is idempotent, and none waits for changes of
+    the cluster.
 
     Errors common to all RPCs:
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY): retry after the delay in `RetryInfo`.
@@ -193,7 +199,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.ClaimShardsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.ClaimShardsResponse, _abc.Awaitable[_journal_service_pb2.ClaimShardsResponse]]:
-        """Renews a coordinator's leases, and gives it the shards that have none. A lease that has ended continues in a new term.
+        """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
 
         Errors: only the common ones.
         """
@@ -204,7 +210,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.ReleaseShardRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.ReleaseShardResponse, _abc.Awaitable[_journal_service_pb2.ReleaseShardResponse]]:
-        """Ends a lease, so that a standby need not wait, and directs brokers to one.
+        """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
 
         Errors: only the common ones.
         """
@@ -215,10 +221,10 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.AppendRoundRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.AppendRoundResponse, _abc.Awaitable[_journal_service_pb2.AppendRoundResponse]]:
-        """Adds a round onto the given head. It also succeeds if that very round is the head.
+        """Appends a round after the given head. It also succeeds if that round is the head already.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
         """
 
     @_abc_1.abstractmethod
@@ -230,7 +236,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         """Checks that a lease is running and that the head is the given one.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the head is another.
+        * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
         """
 
     @_abc_1.abstractmethod
@@ -239,10 +245,10 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.RequireRoundRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.RequireRoundResponse, _abc.Awaitable[_journal_service_pb2.RequireRoundResponse]]:
-        """Names a round that the database once had. If its head is before that round, the database is marked as outdated.
+        """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
 
         Errors:
-        * `UNAVAILABLE` (DATABASE_OUTDATED): it was. Run `aquifer metadata rebuild`.
+        * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
         """
 
     @_abc_1.abstractmethod

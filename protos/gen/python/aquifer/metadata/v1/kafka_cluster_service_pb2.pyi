@@ -71,7 +71,7 @@ class KafkaBrokerReport(_message.Message):
     pending_deletions: _builtins.int
     """Partitions whose remote data the plugin has yet to delete."""
     deletion_error: _builtins.str
-    """Why the last attempt at them failed; empty if it did not."""
+    """Why the last attempt at those deletions failed; empty if it did not."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
@@ -225,9 +225,9 @@ class ReportedLog(_message.Message):
     highest_remote_offset: _builtins.int
     """Last offset that need not be copied; -1 for none."""
     local_only_bytes: _builtins.int
-    """Bytes of the local segments above it, the active one included."""
+    """Bytes of the local segments above `highest_remote_offset`, the active one included."""
     copy_lag_bytes: _builtins.int
-    """Bytes of the rolled segments above it."""
+    """Bytes of the rolled segments above `highest_remote_offset`."""
     copy_lag_segments: _builtins.int
     """Their number."""
     copy_lag_ms: _builtins.int
@@ -282,13 +282,13 @@ class ReportedFailure(_message.Message):
     count: _builtins.int
     """Their number."""
     for_ms: _builtins.int
-    """Time since the first."""
+    """Time since the first failure."""
     reason: _builtins.str
-    """Reason of the last, of `aquifer.errors.v1` if a service gave one."""
+    """Reason of the last failure, from `aquifer.errors.v1` if a service gave one."""
     error: _builtins.str
-    """Its text. Empty after the first 100 failures of a report."""
+    """Text of the last failure. Empty after the first 100 failures of a report."""
     offset: _builtins.int
-    """Of a read: the last offset of its segment."""
+    """For a read: the last offset of its segment."""
     def __init__(
         self,
         *,
@@ -539,9 +539,9 @@ class KafkaTopic(_message.Message):
     segments: _builtins.int
     """Finished segments."""
     other_plugin_segments: _builtins.int
-    """Those of them that another storage plugin wrote."""
+    """Finished segments that another storage plugin wrote."""
     unchecked_segments: _builtins.int
-    """Those of them that were imported without a look at the store, so that either plugin may have written them."""
+    """Finished segments that were imported without checking the store, so that either plugin may have written them."""
     is_restored: _builtins.bool
     """It was restored from the trash, and only read replicas have it."""
     def __init__(

@@ -105,9 +105,9 @@ class MetadataCommand(_message.Message):
     leader_epoch: _builtins.int
     """The command is rejected after one with a higher leader epoch."""
     reason: _builtins.str
-    """For the segment's history."""
+    """Reason, for the segment's history."""
     trace_id: _builtins.str
-    """Likewise."""
+    """Trace id, for the segment's history."""
     earliest_log_offset: _builtins.int
     """OFFSETS: the log start offset."""
     delete_state: _segment_pb2.RemotePartitionDeleteState.ValueType

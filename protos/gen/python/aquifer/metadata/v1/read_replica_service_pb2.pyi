@@ -156,7 +156,7 @@ class SourceRange(_message.Message):
     last_epoch: _builtins.int
     """Leader epoch of the last offset; -1 if nothing was ever tiered."""
     next_epoch: _builtins.int
-    """An epoch that is known to begin at `end_offset`, so that tiered records from there on were given up; else -1."""
+    """A leader epoch that is known to begin at `end_offset`, so that tiered records from there on were truncated; otherwise -1."""
     max_timestamp_ms: _builtins.int
     """Largest timestamp in the last segment; -1 if unknown."""
     @_builtins.property
@@ -285,7 +285,7 @@ class AlterReplicaTopicsRequest(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     FLOORS_FIELD_NUMBER: _builtins.int
     broker_epoch: _builtins.int
-    """Of the caller's registration. Only the newest live one changes topics, so that brokers with different patterns do not compete."""
+    """The caller's broker epoch. Only the newest live broker changes topics, so that brokers with different patterns do not compete."""
     @_builtins.property
     def removed_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of topics to remove. They are removed first."""
@@ -296,7 +296,7 @@ class AlterReplicaTopicsRequest(_message.Message):
 
     @_builtins.property
     def floors(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochFloor]:
-        """Epochs to raise, for any caller."""
+        """Leader epochs to raise; any broker may do that."""
 
     def __init__(
         self,
@@ -352,7 +352,7 @@ class ReplicaLag(_message.Message):
     partitions: _builtins.int
     """Number of partitions."""
     offsets_behind: _builtins.int
-    """Offsets that the source has and the replica cannot serve yet, in the partitions whose end is known."""
+    """Offsets that the source has and the read replica cannot serve yet, in the partitions whose end is known."""
     unknown_partitions: _builtins.int
     """Partitions whose end at the source is not known."""
     tiered_until_ms: _builtins.int
@@ -390,7 +390,7 @@ class ReadReplicaReport(_message.Message):
     """`aquifer.read.replica.topics`."""
     @_builtins.property
     def total(self) -> Global___ReplicaLag:
-        """Of all topics."""
+        """The lag of all topics together."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaLag]:

@@ -68,7 +68,7 @@ class ReplicaSourceServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DescribeSourceRanges(self, request, context):
-        """Gives the offsets of partitions that a replica may serve.
+        """Gives the offsets of partitions that a read replica may serve.
 
         Errors: none beyond the service's.
         """

@@ -44,7 +44,7 @@ class ReplicaSourceServiceStub:
     metadata in a topic.
     """
     DescribeSourceRanges: _grpc.UnaryUnaryMultiCallable[_read_replica_service_pb2.DescribeSourceRangesRequest, _read_replica_service_pb2.DescribeSourceRangesResponse]
-    """Gives the offsets of partitions that a replica may serve.
+    """Gives the offsets of partitions that a read replica may serve.
 
     Errors: none beyond the service's.
     """
@@ -65,7 +65,7 @@ class ReplicaSourceServiceAsyncStub(ReplicaSourceServiceStub):
     metadata in a topic.
     """
     DescribeSourceRanges: _aio.UnaryUnaryMultiCallable[_read_replica_service_pb2.DescribeSourceRangesRequest, _read_replica_service_pb2.DescribeSourceRangesResponse]  # type: ignore[assignment]
-    """Gives the offsets of partitions that a replica may serve.
+    """Gives the offsets of partitions that a read replica may serve.
 
     Errors: none beyond the service's.
     """
@@ -95,7 +95,7 @@ class ReplicaSourceServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _read_replica_service_pb2.DescribeSourceRangesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_read_replica_service_pb2.DescribeSourceRangesResponse, _abc.Awaitable[_read_replica_service_pb2.DescribeSourceRangesResponse]]:
-        """Gives the offsets of partitions that a replica may serve.
+        """Gives the offsets of partitions that a read replica may serve.
 
         Errors: none beyond the service's.
         """

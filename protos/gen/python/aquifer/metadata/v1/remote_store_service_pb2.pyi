@@ -190,7 +190,7 @@ class DescribeOwnerResponse(_message.Message):
     has_topic: _builtins.bool
     """The requested topic is a topic of the broker nodes."""
     storage_claims: _builtins.bool
-    """The last restore left it to storage to claim the owner record."""
+    """The last restore left it to the storage service to claim the bucket's owner record."""
     is_new: _builtins.bool
     """The database was created empty, and `AdmitNewCluster` has not admitted it to its store yet."""
     def __init__(
@@ -255,7 +255,7 @@ class SampleSegmentsResponse(_message.Message):
 
     @_builtins.property
     def coordinated_wal_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Likewise for coordinated topics, whose files have a namespace of their own."""
+        """Names of such files of coordinated topics, which have a namespace of their own."""
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ class Replacement(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     COMPACTS_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
-    """Of the leader that the caller works for."""
+    """Epoch of the leader that the caller works for."""
     compacts: _builtins.bool
     """Whether it removes records, which the topic's `cleanup.policy` must allow."""
     @_builtins.property
@@ -140,7 +140,7 @@ class BeginReplacementResponse(_message.Message):
 
     GENERATION_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
-    """The output must be uploaded with it."""
+    """The generation with which the output must be uploaded."""
     def __init__(
         self,
         *,

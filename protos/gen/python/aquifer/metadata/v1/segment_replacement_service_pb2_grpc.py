@@ -68,7 +68,7 @@ class SegmentReplacementServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def BeginReplacement(self, request, context):
-        """Adds the output as COPY_SEGMENT_STARTED and allots its generation. No earlier replacement of the partition can be committed
+        """Adds the output as COPY_SEGMENT_STARTED and assigns its generation. No earlier replacement of the partition can be committed
         afterwards. Idempotent.
 
         Errors:

@@ -41,7 +41,7 @@ class SegmentReplacementServiceStub:
     Errors: only the common ones.
     """
     BeginReplacement: _grpc.UnaryUnaryMultiCallable[_segment_replacement_service_pb2.BeginReplacementRequest, _segment_replacement_service_pb2.BeginReplacementResponse]
-    """Adds the output as COPY_SEGMENT_STARTED and allots its generation. No earlier replacement of the partition can be committed
+    """Adds the output as COPY_SEGMENT_STARTED and assigns its generation. No earlier replacement of the partition can be committed
     afterwards. Idempotent.
 
     Errors:
@@ -70,7 +70,7 @@ class SegmentReplacementServiceAsyncStub(SegmentReplacementServiceStub):
     Errors: only the common ones.
     """
     BeginReplacement: _aio.UnaryUnaryMultiCallable[_segment_replacement_service_pb2.BeginReplacementRequest, _segment_replacement_service_pb2.BeginReplacementResponse]  # type: ignore[assignment]
-    """Adds the output as COPY_SEGMENT_STARTED and allots its generation. No earlier replacement of the partition can be committed
+    """Adds the output as COPY_SEGMENT_STARTED and assigns its generation. No earlier replacement of the partition can be committed
     afterwards. Idempotent.
 
     Errors:
@@ -108,7 +108,7 @@ class SegmentReplacementServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _segment_replacement_service_pb2.BeginReplacementRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_segment_replacement_service_pb2.BeginReplacementResponse, _abc.Awaitable[_segment_replacement_service_pb2.BeginReplacementResponse]]:
-        """Adds the output as COPY_SEGMENT_STARTED and allots its generation. No earlier replacement of the partition can be committed
+        """Adds the output as COPY_SEGMENT_STARTED and assigns its generation. No earlier replacement of the partition can be committed
         afterwards. Idempotent.
 
         Errors:

@@ -84,7 +84,7 @@ class Transaction(_message.Message):
     updated_ms: _builtins.int
     """Time of the last change."""
     coordinator_epoch: _builtins.int
-    """Fences markers."""
+    """Epoch of the transaction coordinator, which fences the markers of earlier ones."""
     version: _builtins.int
     """Changes with every write; 0 before the first."""
     last_ended: _builtins.bytes
@@ -334,7 +334,7 @@ class ExpireTransactionsRequest(_message.Message):
 
     UPDATED_BEFORE_MS_FIELD_NUMBER: _builtins.int
     updated_before_ms: _builtins.int
-    """Those last changed before this time."""
+    """Selects the ids that were last changed before this time."""
     def __init__(
         self,
         *,

@@ -264,7 +264,7 @@ Global___GetTopicFatesRequest: _TypeAlias = GetTopicFatesRequest  # noqa: Y015
 
 @_typing.final
 class GetTopicFatesResponse(_message.Message):
-    """Their fates, at one moment. A topic in neither list exists."""
+    """The state of those topics at one moment. A topic in neither list exists."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -347,7 +347,7 @@ class ReserveRestoredTopicRequest(_message.Message):
     source_topic_id: _builtins.str
     """Id of the topic whose segments it gets; empty to continue the restore that has reserved the name."""
     partitions: _builtins.int
-    """Its least number of partitions."""
+    """Its minimum number of partitions."""
     def __init__(
         self,
         *,

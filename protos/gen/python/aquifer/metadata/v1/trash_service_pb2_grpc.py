@@ -110,7 +110,7 @@ class TrashServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetTopicFates(self, request, context):
-        """Tells a broker which topics' logs it keeps, and which it may erase.
+        """Tells a broker which deleted topics' logs it must keep, and which it may erase.
 
         Errors:
         * `UNAVAILABLE` (NOT_READY): a recovery is in progress, which may bring any topic back.
@@ -129,7 +129,7 @@ class TrashServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReserveRestoredTopic(self, request, context):
-        """Allots the id of a topic that is to get another's segments from the trash. A repeated call returns the same id.
+        """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
         For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 

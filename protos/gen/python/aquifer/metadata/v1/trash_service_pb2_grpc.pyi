@@ -53,7 +53,7 @@ class TrashServiceStub:
     Errors: none beyond the service's.
     """
     GetTopicFates: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.GetTopicFatesRequest, _trash_service_pb2.GetTopicFatesResponse]
-    """Tells a broker which topics' logs it keeps, and which it may erase.
+    """Tells a broker which deleted topics' logs it must keep, and which it may erase.
 
     Errors:
     * `UNAVAILABLE` (NOT_READY): a recovery is in progress, which may bring any topic back.
@@ -64,7 +64,7 @@ class TrashServiceStub:
     Errors: none beyond the service's.
     """
     ReserveRestoredTopic: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]
-    """Allots the id of a topic that is to get another's segments from the trash. A repeated call returns the same id.
+    """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
     For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
@@ -107,7 +107,7 @@ class TrashServiceAsyncStub(TrashServiceStub):
     Errors: none beyond the service's.
     """
     GetTopicFates: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.GetTopicFatesRequest, _trash_service_pb2.GetTopicFatesResponse]  # type: ignore[assignment]
-    """Tells a broker which topics' logs it keeps, and which it may erase.
+    """Tells a broker which deleted topics' logs it must keep, and which it may erase.
 
     Errors:
     * `UNAVAILABLE` (NOT_READY): a recovery is in progress, which may bring any topic back.
@@ -118,7 +118,7 @@ class TrashServiceAsyncStub(TrashServiceStub):
     Errors: none beyond the service's.
     """
     ReserveRestoredTopic: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]  # type: ignore[assignment]
-    """Allots the id of a topic that is to get another's segments from the trash. A repeated call returns the same id.
+    """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
     For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
@@ -182,7 +182,7 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _trash_service_pb2.GetTopicFatesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_trash_service_pb2.GetTopicFatesResponse, _abc.Awaitable[_trash_service_pb2.GetTopicFatesResponse]]:
-        """Tells a broker which topics' logs it keeps, and which it may erase.
+        """Tells a broker which deleted topics' logs it must keep, and which it may erase.
 
         Errors:
         * `UNAVAILABLE` (NOT_READY): a recovery is in progress, which may bring any topic back.
@@ -205,7 +205,7 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _trash_service_pb2.ReserveRestoredTopicRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_trash_service_pb2.ReserveRestoredTopicResponse, _abc.Awaitable[_trash_service_pb2.ReserveRestoredTopicResponse]]:
-        """Allots the id of a topic that is to get another's segments from the trash. A repeated call returns the same id.
+        """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
         For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 

@@ -392,7 +392,7 @@ class ListJournalPinsResponse(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     EPOCHS_FIELD_NUMBER: _builtins.int
     leader: _builtins.int
-    """Its home; -1: none."""
+    """Its leader; -1: none."""
     oldest_age_ms: _builtins.int
     """Time since the oldest epoch began."""
     reason: _builtins.str
@@ -523,7 +523,7 @@ class DescribeCoordinatorsResponse(_message.Message):
     """Cluster id."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Of the owners and standbys that have asked for shards within the length of a lease."""
+        """Addresses of the owners and standbys that have claimed shards within the length of a lease."""
 
     @_builtins.property
     def topics_without_log(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

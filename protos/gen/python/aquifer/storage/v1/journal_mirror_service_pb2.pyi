@@ -263,7 +263,7 @@ class MirrorObjectFailure(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CAUSE_FIELD_NUMBER: _builtins.int
     cause: _builtins.str
-    """Why."""
+    """Why it was not deleted."""
     @_builtins.property
     def name(self) -> Global___MirrorObject:
         """Name."""

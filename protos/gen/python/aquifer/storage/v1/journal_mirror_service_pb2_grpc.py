@@ -108,7 +108,7 @@ class JournalMirrorServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteMirrorObjects(self, request, context):
-        """Deletes objects. One that cannot be deleted does not keep the others.
+        """Deletes objects. A failure for one does not stop the deletion of the others.
 
         Errors: only the common ones.
         """

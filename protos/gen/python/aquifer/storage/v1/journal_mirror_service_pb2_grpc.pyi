@@ -59,7 +59,7 @@ class JournalMirrorServiceStub:
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
     """
     DeleteMirrorObjects: _grpc.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]
-    """Deletes objects. One that cannot be deleted does not keep the others.
+    """Deletes objects. A failure for one does not stop the deletion of the others.
 
     Errors: only the common ones.
     """
@@ -103,7 +103,7 @@ class JournalMirrorServiceAsyncStub(JournalMirrorServiceStub):
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE, SCHEMA_MISMATCH): needs an operator.
     """
     DeleteMirrorObjects: _aio.UnaryUnaryMultiCallable[_journal_mirror_service_pb2.DeleteMirrorObjectsRequest, _journal_mirror_service_pb2.DeleteMirrorObjectsResponse]  # type: ignore[assignment]
-    """Deletes objects. One that cannot be deleted does not keep the others.
+    """Deletes objects. A failure for one does not stop the deletion of the others.
 
     Errors: only the common ones.
     """
@@ -168,7 +168,7 @@ class JournalMirrorServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_mirror_service_pb2.DeleteMirrorObjectsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_mirror_service_pb2.DeleteMirrorObjectsResponse, _abc.Awaitable[_journal_mirror_service_pb2.DeleteMirrorObjectsResponse]]:
-        """Deletes objects. One that cannot be deleted does not keep the others.
+        """Deletes objects. A failure for one does not stop the deletion of the others.
 
         Errors: only the common ones.
         """

@@ -124,7 +124,7 @@ class WalStorageServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteWalFiles(self, request, context):
-        """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
+        """Deletes files. A failure for one does not stop the deletion of the others. Idempotent.
 
         Errors: only the common ones.
         """

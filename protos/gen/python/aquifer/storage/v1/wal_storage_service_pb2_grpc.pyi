@@ -65,7 +65,7 @@ class WalStorageServiceStub:
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
     """
     DeleteWalFiles: _grpc.UnaryUnaryMultiCallable[_wal_storage_service_pb2.DeleteWalFilesRequest, _wal_storage_service_pb2.DeleteWalFilesResponse]
-    """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
+    """Deletes files. A failure for one does not stop the deletion of the others. Idempotent.
 
     Errors: only the common ones.
     """
@@ -114,7 +114,7 @@ class WalStorageServiceAsyncStub(WalStorageServiceStub):
     * `NOT_FOUND` (SEGMENT_NOT_FOUND): the file does not exist.
     """
     DeleteWalFiles: _aio.UnaryUnaryMultiCallable[_wal_storage_service_pb2.DeleteWalFilesRequest, _wal_storage_service_pb2.DeleteWalFilesResponse]  # type: ignore[assignment]
-    """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
+    """Deletes files. A failure for one does not stop the deletion of the others. Idempotent.
 
     Errors: only the common ones.
     """
@@ -190,7 +190,7 @@ class WalStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _wal_storage_service_pb2.DeleteWalFilesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_wal_storage_service_pb2.DeleteWalFilesResponse, _abc.Awaitable[_wal_storage_service_pb2.DeleteWalFilesResponse]]:
-        """Deletes files. One that cannot be deleted does not keep the others. Idempotent.
+        """Deletes files. A failure for one does not stop the deletion of the others. Idempotent.
 
         Errors: only the common ones.
         """

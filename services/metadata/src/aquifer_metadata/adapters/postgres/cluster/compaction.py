@@ -1,4 +1,4 @@
-"""Refuses brokers of release 0.3.0 or earlier, and the metadata topic, in a cluster with compacted coordinated topics."""
+"""Keeps compacted coordinated topics apart from what cannot handle them: brokers before release 0.4.0, and the metadata topic."""
 
 from collections.abc import Mapping
 from typing import Final
