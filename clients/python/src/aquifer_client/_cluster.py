@@ -181,7 +181,7 @@ class ClusterMetadataClient:
         return dict(answer.configs)
 
     async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
-        """Only the watch can carry configs that an earlier release stored beyond one message."""
+        """Reads configs from a snapshot. Only the watch can carry configs that a release before 0.3.0 stored beyond one message's size."""
         snapshot = await self.snapshot()
         if resource != ConfigResource.TOPIC:
             return snapshot.broker_configs.get(name, {})

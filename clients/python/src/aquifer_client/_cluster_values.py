@@ -110,7 +110,6 @@ class TopicResult:
 
 
 def broker_from_pb(message: pb.Broker) -> Broker:
-    """A broker from its message."""
     return Broker(
         broker_id=message.broker_id,
         incarnation=message.incarnation,
@@ -126,7 +125,6 @@ def broker_from_pb(message: pb.Broker) -> Broker:
 
 
 def topic_from_pb(message: pb.Topic) -> Topic:
-    """A topic from its message."""
     return Topic(
         topic_id=convert.uuid_from_pb(message.topic_id, "topic_id"),
         name=message.name,
@@ -145,7 +143,6 @@ def topic_from_pb(message: pb.Topic) -> Topic:
 
 
 def snapshot_from_pb(version: int, message: pb.ClusterSnapshot) -> ClusterSnapshot:
-    """A snapshot from its message."""
     return ClusterSnapshot(
         version=version,
         cluster_id=message.cluster_id,
@@ -158,7 +155,6 @@ def snapshot_from_pb(version: int, message: pb.ClusterSnapshot) -> ClusterSnapsh
 
 
 def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
-    """A topic to create, to its message."""
     return pb.NewTopic(
         name=topic.name,
         num_partitions=topic.num_partitions,
@@ -174,12 +170,11 @@ def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
 
 def topic_result_from_pb(message: pb.TopicResult) -> TopicResult:
     """An outcome from its message; a reason that is not known here reads as INTERNAL."""
-    reason = message.error_reason
-    known = ErrorReason(reason) if reason in ErrorReason.__members__ else ErrorReason.INTERNAL
+    reason = ErrorReason.__members__.get(message.error_reason, ErrorReason.INTERNAL)
     return TopicResult(
         name=message.name,
         topic_id=convert.uuid_from_pb(message.topic_id) if message.topic_id else None,
-        reason=known if reason else None,
+        reason=reason if message.error_reason else None,
         message=message.error_message,
         topic=topic_from_pb(message.topic) if message.HasField("topic") else None,
     )

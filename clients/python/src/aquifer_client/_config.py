@@ -17,23 +17,10 @@ _TLS_CERTIFICATE: Final = "tls.certificate.file"
 _TLS_KEY: Final = "tls.key.file"
 _TLS_NAME: Final = "tls.server.name"
 _TOKEN: Final = "token.file"
-_KNOWN: Final = frozenset(
-    {
-        _ENDPOINTS,
-        _DEADLINE,
-        _STREAM_DEADLINE,
-        _MAX_ATTEMPTS,
-        _TLS_CA,
-        _TLS_CERTIFICATE,
-        _TLS_KEY,
-        _TLS_NAME,
-        _TOKEN,
-    }
-)
+_TLS: Final = (_TLS_CA, _TLS_CERTIFICATE, _TLS_KEY, _TLS_NAME)
+_KNOWN: Final = (_ENDPOINTS, _DEADLINE, _STREAM_DEADLINE, _MAX_ATTEMPTS, _TOKEN, *_TLS)
 _MAX_INT32: Final = 2**31 - 1
 _MAX_PORT: Final = 65_535
-_DEFAULT_DEADLINE_MS: Final = 30_000
-_DEFAULT_STREAM_DEADLINE_MS: Final = 600_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,11 +64,8 @@ class RemoteRoleConfig:
             _check_address(endpoint)
         return cls(
             endpoints=endpoints,
-            deadline_s=properties.positive(_DEADLINE, _DEFAULT_DEADLINE_MS, _MAX_INT32) / 1000,
-            stream_deadline_s=properties.positive(
-                _STREAM_DEADLINE, _DEFAULT_STREAM_DEADLINE_MS, _MAX_INT32
-            )
-            / 1000,
+            deadline_s=properties.positive(_DEADLINE, 30_000, _MAX_INT32) / 1000,
+            stream_deadline_s=properties.positive(_STREAM_DEADLINE, 600_000, _MAX_INT32) / 1000,
             max_attempts=properties.positive(_MAX_ATTEMPTS, 5, _MAX_INT32),
             tls=_tls(configs),
             token_file=properties.path(_TOKEN),

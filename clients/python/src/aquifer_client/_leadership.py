@@ -35,7 +35,7 @@ def leadership_requests(
 
 
 def stop_requests(partitions: Collection[TopicIdPartition]) -> Iterator[pb.OnStopPartitionsRequest]:
-    """Splits a leadership change into requests that can be sent in any order."""
+    """Splits stopped partitions into requests that can be sent in any order."""
     for stopped in _parts(list(partitions)):
         yield pb.OnStopPartitionsRequest(partitions=list(map(convert.tip_to_pb, stopped)))
 

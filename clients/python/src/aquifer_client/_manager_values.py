@@ -120,7 +120,6 @@ class FoundOffset:
 
 
 def partition_state_from_pb(message: pb.PartitionState) -> PartitionState:
-    """A partition's state from its message."""
     highest = message.highest_remote_offset
     return PartitionState(
         topic_id_partition=convert.tip_from_pb(message.topic_id_partition),
@@ -144,7 +143,6 @@ def partition_state_from_pb(message: pb.PartitionState) -> PartitionState:
 
 
 def action_from_pb(message: pb.TaskAction) -> TaskAction:
-    """Convert a task action."""
     return TaskAction(
         segment=convert.segment_metadata_from_pb(message.segment, "segment"),
         action=message.action,
@@ -153,7 +151,6 @@ def action_from_pb(message: pb.TaskAction) -> TaskAction:
 
 
 def plan_from_pb(message: pb.FetchPlan) -> RemoteFetchPlan:
-    """A plan from its message."""
     return RemoteFetchPlan(
         segment=(
             convert.segment_metadata_from_pb(message.segment, "segment")

@@ -147,7 +147,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         )
         async with aclosing(self._listed(request)) as listing:
             async for segment in listing:
-                if segment.start_offset >= start_offset:  # older services ignore the start offset
+                if segment.start_offset >= start_offset:  # a service may ignore the start offset
                     yield segment
 
     async def _listed(

@@ -1,4 +1,4 @@
-"""Summaries of partitions <-> messages."""
+"""Converts partition summaries to and from protobuf."""
 
 from collections.abc import Sequence
 
@@ -12,7 +12,6 @@ from aquifer_rpc import convert
 def summaries_request(
     partitions: Sequence[tuple[TopicIdPartition, int | None]],
 ) -> pb.SummarizePartitionsRequest:
-    """Build the request."""
     return pb.SummarizePartitionsRequest(
         partitions=[
             pb.SummarizePartition(topic_id_partition=convert.tip_to_pb(tip), known_version=known)
@@ -24,7 +23,7 @@ def summaries_request(
 def summaries_from_pb(
     answer: pb.SummarizePartitionsResponse, asked: int
 ) -> list[PartitionSummary | None]:
-    """The response, in the order asked.
+    """Returns the summaries of a response, in the order of the request.
 
     Raises:
         InternalError: the response has the wrong number of partitions.

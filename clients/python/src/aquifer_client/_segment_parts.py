@@ -34,7 +34,7 @@ class Piece(Protocol):
 
     @property
     def crc32c(self) -> int:
-        """Their CRC-32C."""
+        """The CRC-32C of the payload."""
         ...
 
 

@@ -26,7 +26,7 @@ _SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
 _SCAN_DEADLINE_S: Final = 600.0
 # A broker names the same partitions in every file.
-_named: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
+_cached_tip_to_pb: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
 
 
 class GrpcWalStore:
@@ -45,7 +45,7 @@ class GrpcWalStore:
         )
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        """See `WalStore.put`. Makes up to three attempts."""
+        """Stores a file durably, with up to three attempts."""
         for attempt in count(1):
             try:
                 async with aclosing(self._put_messages(file, sections)) as messages:
@@ -88,7 +88,7 @@ class GrpcWalStore:
         await call_unary(self._stub.DeleteWalFiles, request)
 
     async def delete_each(self, files: Sequence[WalFileId]) -> dict[WalFileId, str]:
-        """Like `delete`, but returns the cause for each file that is left. An older service raises instead."""
+        """Like `delete`, but returns the cause for each file that is left. A service before 0.4.0 raises instead."""
         request = pb.DeleteWalFilesRequest(
             cluster_id=self._cluster_id, names=map(str, files), allow_partial=True
         )
@@ -101,7 +101,7 @@ class GrpcWalStore:
         header = pb.WalFileHeader(cluster_id=self._cluster_id, name=str(file))
         for partition, batches in sections:
             section = header.sections.add(size_bytes=sum(map(len, batches)))
-            section.topic_id_partition.CopyFrom(_named(partition))
+            section.topic_id_partition.CopyFrom(_cached_tip_to_pb(partition))
         yield pb.PutWalFileRequest(header=header).SerializeToString()
         position = 0
         for group in _grouped(sections):

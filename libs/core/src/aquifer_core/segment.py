@@ -38,7 +38,7 @@ def _invalid(message: str) -> InvalidRequestError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentRewrite:
-    """What a segment that was made from other remote segments says about itself.
+    """The description of a segment that was merged or compacted from other remote segments.
 
     Attributes:
         generation: allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0.
@@ -140,7 +140,7 @@ class RemoteLogSegmentMetadata:
 
     @property
     def generation(self) -> int:
-        """See `SegmentRewrite`."""
+        """The generation of a merged or compacted segment, and 0 for a broker's copy."""
         return 0 if self.rewrite is None else self.rewrite.generation
 
     @property

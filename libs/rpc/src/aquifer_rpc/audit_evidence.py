@@ -21,7 +21,10 @@ from aquifer_rpc.convert.health import gap_from_pb
 def evidence_from_pb(
     stored: StoredOffsets, led: LedOffsets | None, gaps: Sequence[Gap]
 ) -> OffsetEvidence:
-    """Read `led` first: what a leader calls tiered is then in `stored`. Without it, only the database's own offsets are checked."""
+    """Combines what the database and the leader say of a partition's offsets. Without `led`, only the database's own are checked.
+
+    Fetch `led` first, so that whatever the leader calls tiered is in `stored`.
+    """
     runs, chunks = list(stored.segment_runs), list(stored.journal_runs)
     segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3]), strict=True))
     lineage = [] if led is None else list(led.lineage)
@@ -48,7 +51,7 @@ def evidence_from_pb(
 
 
 def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Sequence[Gap]]:
-    """By topic id and number, for the partitions that have any."""
+    """Groups the recorded gaps by topic id and partition number."""
     found = defaultdict(list)
     for topic in snapshot.topics:
         for gap in topic.gaps:
@@ -57,7 +60,7 @@ def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Seq
 
 
 def default_findings(snapshot: ClusterSnapshot) -> Iterator[Finding]:
-    """One for each default on which the brokers do not agree."""
+    """Yields a finding for each default on which the brokers do not agree."""
     defaults = list(map(default_from_pb, snapshot.defaults))
     for default in filter(attrgetter("dispute"), defaults):
         cause = f"the default of {default.key} is {default.dispute}"

@@ -42,7 +42,7 @@ def connect(
     Args:
         target: `host:port`, several of them separated by commas, or a list.
         settings: None takes the defaults.
-        witness: for the metadata service; lets it notice that its database went back.
+        witness: for the metadata service; lets it notice that its database has lost commits.
         identity: presented with every call; None takes `ClusterIdentity.current`.
         is_source: this is the process's own metadata service, from which it learns the identity. A witness implies it.
 
@@ -151,15 +151,12 @@ class Channel(grpc.aio.Channel):
                 await self.channel_ready()
 
     def unary_unary(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Called by generated stubs."""
         return self._method("unary_unary", method, args, kwargs)
 
     def unary_stream(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Called by generated stubs."""
         return self._method("unary_stream", method, args, kwargs)
 
     def stream_unary(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Called by generated stubs."""
         return self._method("stream_unary", method, args, kwargs)
 
     def stream_stream(self, method: str, *args: Any, **kwargs: Any) -> Any:

@@ -58,7 +58,7 @@ class ClockCheck:
         except AquiferError as error:
             if not is_unimplemented(error):
                 raise
-            # A metadata service of an older release does not tell the time.
+            # A metadata service before 0.3.0 does not report its time.
             self.clock.do_without_reference()
             self._compared.set()
 

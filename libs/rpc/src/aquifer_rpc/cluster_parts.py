@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
+from itertools import groupby
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 
@@ -53,14 +54,8 @@ def _joined(whole: pb.WatchClusterMetadataResponse) -> pb.WatchClusterMetadataRe
 
 
 def _joined_topics(pieces: Iterable[pb.Topic]) -> Iterable[pb.Topic]:
-    """The parts of a topic are consecutive."""
-    topic: pb.Topic | None = None
-    for piece in pieces:
-        if topic is not None and topic.topic_id == piece.topic_id:
+    """Joins the pieces of topics that were split. The pieces of one topic are consecutive."""
+    for _, (topic, *rest) in groupby(pieces, lambda piece: piece.topic_id):
+        for piece in rest:
             topic.partitions.extend(piece.partitions)
-            continue
-        if topic is not None:
-            yield topic
-        topic = piece
-    if topic is not None:
         yield topic

@@ -88,7 +88,7 @@ _BY_CODE: Final[dict[StatusCode, type[AquiferError]]] = {
 }
 
 # Only Aquifer services can make these claims about data; they are not trusted from a proxy or another server.
-_OURS_TO_SAY: Final = frozenset(
+_TRUSTED_ONLY_FROM_AQUIFER: Final = frozenset(
     {
         StatusCode.NOT_FOUND,
         StatusCode.ALREADY_EXISTS,
@@ -107,11 +107,9 @@ _CODE_OF_NUMBER: Final[dict[int, StatusCode]] = {code.value[0]: code for code in
 
 def code_of(error: BaseException) -> StatusCode:
     """The gRPC status code of an error; INTERNAL unless it is an `AquiferError`."""
-    return (
-        CODES[_known_class(type(error))]
-        if isinstance(error, AquiferError)
-        else (StatusCode.INTERNAL)
-    )
+    if isinstance(error, AquiferError):
+        return CODES[_known_class(type(error))]
+    return StatusCode.INTERNAL
 
 
 def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
@@ -132,7 +130,8 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
         error = core.InternalError(text, metadata={REQUEST_ID_METADATA: request_id})
     cls = _known_class(type(error))
     code = CODES[cls]
-    metadata = {key: _cut(value, _MAX_VALUE_BYTES) for key, value in _first_pairs(error.metadata)}
+    pairs = list(error.metadata.items())[:_MAX_PAIRS]
+    metadata = {key: _cut(value, _MAX_VALUE_BYTES) for key, value in pairs}
     if _class_of(code, error.reason) is not cls:
         metadata[_KIND] = cls.__name__
     info = error_details_pb2.ErrorInfo(reason=error.reason.value, domain=DOMAIN, metadata=metadata)
@@ -188,7 +187,7 @@ def is_unimplemented(error: AquiferError) -> bool:
     return isinstance(cause, grpc.aio.AioRpcError) and cause.code() is StatusCode.UNIMPLEMENTED
 
 
-def is_made_up(code: StatusCode, message: str) -> bool:
+def is_synthetic(code: StatusCode, message: str) -> bool:
     """Whether grpc.aio generated the status locally after a failed send."""
     return code is StatusCode.INTERNAL and message == "Internal error from Core"
 
@@ -204,13 +203,13 @@ def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledE
 
 
 def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> AquiferError:
-    """Statuses without our details: made by gRPC, a proxy, or a foreign server."""
+    """Decodes a status without Aquifer's details, which gRPC, a proxy or a foreign server made."""
     text = message or code.name
     if code in (StatusCode.UNAVAILABLE, StatusCode.CANCELLED) or _is_unknown(code, message):
         return core.RemoteStorageUnavailableError(
             text, reason=_R.PEER_UNAVAILABLE, retry_after_ms=retry_after_ms
         )
-    if code in _OURS_TO_SAY:
+    if code in _TRUSTED_ONLY_FROM_AQUIFER:
         return core.RemoteStorageUnavailableError(
             f"unexpected status {code.name}, not from an Aquifer service: {text}",
             reason=_R.PEER_UNAVAILABLE,
@@ -225,7 +224,7 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
 
 
 def _too_large(text: str) -> AquiferError:
-    """gRPC reports an oversized message as RESOURCE_EXHAUSTED, but retrying cannot help."""
+    """Decodes the status of an oversized message. gRPC reports it as RESOURCE_EXHAUSTED, but retrying cannot help."""
     if text.startswith(_REQUESTS_TOO_LARGE):
         return core.InvalidRequestError(
             f"the request is too large; split it into smaller ones: {text}"
@@ -235,7 +234,7 @@ def _too_large(text: str) -> AquiferError:
 
 def _is_unknown(code: StatusCode, message: str) -> bool:
     """Whether an INTERNAL means an unknown outcome, such as RST_STREAM from a peer that died."""
-    return is_made_up(code, message) or (code is StatusCode.INTERNAL and "RST_STREAM" in message)
+    return is_synthetic(code, message) or (code is StatusCode.INTERNAL and "RST_STREAM" in message)
 
 
 def _class_of(code: StatusCode, reason: ErrorReason | None) -> type[AquiferError]:
@@ -249,12 +248,8 @@ def _known_class(cls: type[BaseException]) -> type[AquiferError]:
 
 
 def _reason(text: str) -> ErrorReason | None:
-    """None for a newer peer's unknown reason, so that the class's default applies."""
+    """Parses a reason. It returns None for a newer peer's unknown one, so that the class's default applies."""
     return ErrorReason(text) if text in ErrorReason.__members__ else None
-
-
-def _first_pairs(metadata: dict[str, str]) -> list[tuple[str, str]]:
-    return list(metadata.items())[:_MAX_PAIRS]
 
 
 def _cut(text: str, limit_bytes: int) -> str:

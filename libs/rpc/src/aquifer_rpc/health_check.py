@@ -33,7 +33,7 @@ async def check(
     deadline_s: float = 3.0,
     tls: "TlsClientSettings | None" = None,
 ) -> str | None:
-    """None if the server is serving, otherwise a one-line description of the problem.
+    """Returns None if the server is serving, and otherwise a one-line description of the problem.
 
     Args:
         address: `host:port`.

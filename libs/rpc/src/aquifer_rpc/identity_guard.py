@@ -32,9 +32,9 @@ async def refresh_identity(source: Channel) -> None:
 
 
 class IdentityGuard:
-    """Implements `CallGuard`.
+    """A `CallGuard` that compares the identity in a request with the service's own.
 
-    It admits callers without an identity, such as earlier releases. It also admits all until it has learned its own, because reads
+    It admits callers without an identity, such as releases before 0.4.0. It also admits all until it has learned its own, because reads
     must outlast an outage of the metadata service.
     """
 
@@ -45,10 +45,10 @@ class IdentityGuard:
         refresh: Callable[[], Awaitable[None]] | None = None,
         is_neighbour: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
-        """Initialize.
+        """Configures the guard.
 
         Args:
-            service: Its name in errors.
+            service: The service's name, for errors.
             refresh: Updates the identity, which a rebuild may have changed. It runs before the first call with each identity.
             is_neighbour: Whether another cluster, given by its digest, may use the service too.
         """
@@ -56,7 +56,7 @@ class IdentityGuard:
         self._identity = identity
         self._refresh = refresh
         self._is_neighbour = is_neighbour
-        # For each identity that was admitted, what the own one was then.
+        # For each identity that was admitted, what the service's own identity was then.
         self._admitted: dict[str, str] = {}
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
             self._try_refresh, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False

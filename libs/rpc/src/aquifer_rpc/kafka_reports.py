@@ -11,7 +11,7 @@ from aquifer_core.text.escaping import shell_arguments
 ReportedBroker: TypeAlias = pb.ListKafkaBrokersResponse
 
 SILENT_MS: Final = 20_000
-"""Four times the plugin's interval."""
+"""A broker without a report for this long counts as down. It is four times the plugin's interval."""
 _SLOW_LOAD_MS: Final = 60_000
 
 
@@ -38,14 +38,14 @@ def is_reporting(broker: ReportedBroker) -> bool:
 
 
 def replicas_of(broker: ReportedBroker) -> Iterator[Replica]:
-    """Of all its tiered topics."""
+    """Yields the replicas of all of a broker's tiered topics."""
     for topic in broker.report.topics:
         for state in topic.replicas:
             yield Replica(broker, topic, state)
 
 
 def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Replica]:
-    """By topic id and partition, for the reporting brokers of one cluster. While leadership moves, the newer epoch counts."""
+    """Returns the leaders in one cluster's reports, by topic id and partition. While leadership moves, the newer epoch counts."""
     led = (
         replica
         for broker in filter(is_reporting, brokers)
@@ -59,7 +59,7 @@ def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Repli
 
 
 def missed_brokers(brokers: Sequence[ReportedBroker]) -> list[ReportedBroker]:
-    """The silent brokers of one cluster. One that left without replicas is not missed while others run."""
+    """Returns the silent brokers of one cluster. One that left without replicas does not count while others run."""
     runs = any(map(is_reporting, brokers))
     return [
         broker
@@ -74,7 +74,7 @@ def broker_name(cluster_id: str, broker_id: int) -> str:
 
 
 def silence_finding(broker: ReportedBroker) -> Finding:
-    """For one of `missed_brokers`."""
+    """Returns the finding for one of `missed_brokers`."""
     report, age = broker.report, as_duration(broker.age_ms)
     name = broker_name(report.cluster_id, report.broker_id)
     return FindingCode.BROKER_DOWN.found(
@@ -86,7 +86,7 @@ def silence_finding(broker: ReportedBroker) -> Finding:
 
 
 def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
-    """Tiered offsets of a partition are in no segment."""
+    """Returns the finding for tiered offsets of a partition that are in no segment."""
     return FindingCode.OFFSETS_MISSING.found(
         f"{topic}-{partition}",
         f"offsets {offsets} of Apache Kafka's {topic}-{partition} are in no segment and not on the leader's disk",

@@ -17,7 +17,7 @@ BOUNDS_PER_MESSAGE: Final = 1_000
 
 
 def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds) -> pb.KnownBounds:
-    """The bounds of one partition."""
+    """Converts the known bounds of one partition to their message."""
     return pb.KnownBounds(
         topic_id=topic_id,
         partition=partition,
@@ -31,7 +31,7 @@ def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds
 
 
 def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
-    """Raises `InvalidRequestError` for an unknown basis or move."""
+    """Converts a message to known bounds, and raises `InvalidRequestError` for an unknown basis or move."""
     try:
         losses = tuple(
             Loss(
@@ -54,7 +54,7 @@ def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
 async def declare_log_starts(
     channel: Channel, starts: Sequence[tuple[TopicIdPartition, int]]
 ) -> None:
-    """See `DeclareLogStarts`. An older metadata service keeps no bounds, and so needs no declaration."""
+    """Announces log starts before records are deleted, so that the audit does not report a loss. A service before 0.5.0 needs none."""
     request = pb.DeclareLogStartsRequest(
         starts=[
             pb.LogStart(topic_id=str(where.topic_id), partition=where.partition, offset=offset)

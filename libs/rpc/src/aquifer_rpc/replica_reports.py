@@ -7,11 +7,11 @@ from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_duration
 
 SILENT_MS: Final = 60_000
-"""Six times the brokers' interval."""
+"""A report older than this counts as missing. It is six times the brokers' interval."""
 
 
 def source_findings(state: DescribeReadReplicaResponse) -> list[Finding]:
-    """None for a cluster that is no read replica."""
+    """Returns what is wrong with following the source. A cluster that is no read replica has no findings."""
     source, report = f"cluster {state.source_cluster_id}", state.report
     if not state.source_cluster_id:
         return []

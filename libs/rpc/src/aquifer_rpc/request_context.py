@@ -3,7 +3,7 @@
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Final
 
@@ -12,6 +12,8 @@ from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.propagators.textmap import TextMapPropagator
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+from aquifer_rpc.context_variables import set_within
 
 REQUEST_ID_KEY: Final = "x-request-id"
 AUDITED_KEY: Final = "aquifer-audited"
@@ -55,14 +57,9 @@ def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     return list(carrier.items())
 
 
-@contextmanager
-def audited_by_caller() -> Iterator[None]:
-    """Calls made in the block say that this broker audits their changes, so that the server does not list them again."""
-    token = _AUDITED.set(True)
-    try:
-        yield
-    finally:
-        _AUDITED.reset(token)
+def audited_by_caller() -> AbstractContextManager[None]:
+    """Marks the calls in the block as audited by this broker, so that the server does not list their changes again."""
+    return set_within(_AUDITED, True)
 
 
 def is_recovering() -> bool:
@@ -70,19 +67,14 @@ def is_recovering() -> bool:
     return _RECOVERING.get()
 
 
-@contextmanager
-def despite_outdated_database() -> Iterator[None]:
-    """Calls made in the block are served even from a database that went back. For diagnosis and repair only."""
-    token = _RECOVERING.set(True)
-    try:
-        yield
-    finally:
-        _RECOVERING.reset(token)
+def despite_outdated_database() -> AbstractContextManager[None]:
+    """Has the calls in the block served even from a database that has lost commits. For diagnosis and repair only."""
+    return set_within(_RECOVERING, True)
 
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """Calls made in the block are not sampled, here or at their servers. For a client that polls and exports no traces itself."""
+    """Keeps the calls in the block from being sampled, here or at their servers. For a client that polls and exports no traces itself."""
     ids = int.from_bytes(os.urandom(16)) | 1, 1
     unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
     with trace.use_span(unsampled):

@@ -70,7 +70,7 @@ async def start_read_replica(
         return await enter(connect(endpoints, settings=role.client_settings(), is_source=is_source))
 
     # Whatever the broker's credential allows, these channels can only read.
-    with ClusterIdentity(as_replica=True).presented():
+    with ClusterIdentity(as_read_replica=True).presented():
         source = SourceClient(
             await channel(*role.endpoints, is_source=True),
             [await channel(endpoint) for endpoint in config.manager_endpoints],

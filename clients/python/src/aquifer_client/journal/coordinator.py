@@ -21,7 +21,7 @@ _MAX_WAITING: Final = 100_000
 
 
 class CoordinatorClient:
-    """Makes one attempt per call, and looks the owner up again after a failure. An async context manager.
+    """Calls a shard's coordinator, once per call, and looks the owner up again after a failure. An async context manager.
 
     Raises from every call:
         UnavailableError: No coordinator serves the shard now, or it did not respond; the outcome is unknown.
@@ -47,14 +47,14 @@ class CoordinatorClient:
             await self._owner[0].close()
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
-        """Orders batches. `ids` has the transactional ids by producer id."""
+        """Has the coordinator assign offsets to batches. `ids` has the transactional ids by producer id."""
         request = pb.CommitBatchesRequest(
             shard=self._shard, commits=encode_commits(commits), transactional_ids=ids
         )
         return decode_results((await self._call(lambda stub: stub.CommitBatches, request)).results)
 
     async def end_transaction(self, keys: Sequence[LogKey], end: EndRequest) -> list[Result]:
-        """Orders markers."""
+        """Has the coordinator write a transaction's markers to the given logs."""
         request = pb.WriteMarkersRequest(shard=self._shard, keys=keys, **end._asdict())
         return decode_results((await self._call(lambda stub: stub.WriteMarkers, request)).results)
 
@@ -67,7 +67,7 @@ class CoordinatorClient:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
-        """What a session's copies lack. Also raises `ConcurrentUpdateError` if the session is unknown."""
+        """Returns the updates that the session's followed logs lack. Also raises `ConcurrentUpdateError` if the session is unknown."""
         request = pb.FollowLogsRequest(
             shard=self._shard,
             session=session,
@@ -80,7 +80,7 @@ class CoordinatorClient:
         return decode_updates(response.updates)
 
     async def sync(self, keys: Sequence[LogKey], *, mirrored: bool = False) -> Sequence[int]:
-        """End offsets that are no lower than any acknowledged one; -1 for an unknown log."""
+        """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
         request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored)
         return list((await self._call(lambda stub: stub.SyncLogs, request)).end_offsets)
 
@@ -101,7 +101,7 @@ class CoordinatorClient:
         return self._owner[1]
 
     async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
-        """Callers share a lookup, so they do not wait for one failure after another."""
+        """Finds the shard's owner and connects. Callers share a lookup, so they do not wait for one failure after another."""
         if not self._is_current:
             shards = (await self._store.describe()).shards
             address = next((shard.address for shard in shards if shard.shard == self._shard), "")
@@ -115,10 +115,8 @@ class CoordinatorClient:
 
     async def _connect(self, address: str) -> None:
         if address != self._address:
-            previous, channel = (
-                self._owner,
-                connect(address, settings=self._settings, identity=self._identity),
-            )
+            previous = self._owner
+            channel = connect(address, settings=self._settings, identity=self._identity)
             self._address, self._owner = address, (channel, BatchCoordinatorServiceStub(channel))
             if previous is not None:
                 await previous[0].close()

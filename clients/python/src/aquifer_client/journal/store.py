@@ -70,8 +70,8 @@ class GrpcJournalStore:
         responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
         async with aclosing(responses):
             async for response in responses:
-                for journal_round in decode_rounds(response.round):
-                    yield journal_round
+                for decoded in decode_rounds(response.round):
+                    yield decoded
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys)
@@ -112,5 +112,5 @@ class GrpcJournalStore:
         response = await call_unary(self._stub.DescribeEpochUse, pb.DescribeEpochUseRequest())
         if not response.cluster_id:
             return None
-        used = frozenset((used.first, used.last) for used in response.used)
+        used = frozenset((span.first, span.last) for span in response.used)
         return EpochUse(cluster_id=response.cluster_id, floor=response.floor, used=used)

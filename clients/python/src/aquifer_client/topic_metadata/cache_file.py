@@ -32,7 +32,7 @@ class CacheFile:
     """
 
     def __init__(self, path: Path | None) -> None:
-        """Without a usable path, SQLite provides a temporary file."""
+        """Uses the file at `path`. Without a usable path, SQLite provides a temporary file."""
         self._path = path
         self._database: sqlite3.Connection | None = None
         self._topic_id = ""

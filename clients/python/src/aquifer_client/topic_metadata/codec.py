@@ -108,13 +108,13 @@ def _read_id(reader: _Reader) -> segment_pb2.RemoteLogSegmentId:
 
 
 def _read_epoch(reader: _Reader) -> tuple[int, int]:
-    found = reader(readers.read_int32), reader(readers.read_int64)
+    entry = reader(readers.read_int32), reader(readers.read_int64)
     reader.tagged_fields()
-    return found
+    return entry
 
 
 def _read_state(reader: _Reader) -> State:
-    """Protobuf enum values are Kafka's plus one."""
+    """Reads a segment state. The protobuf enum's values are Kafka's plus one."""
     number = reader(readers.read_int8)
     if not 0 <= number < len(_STATES):
         raise CorruptRecordError(f"unknown segment state {number}; expected 0 to 3")
@@ -122,7 +122,7 @@ def _read_state(reader: _Reader) -> State:
 
 
 def _read_segment(reader: _Reader) -> Segment:
-    found = Segment(
+    segment = Segment(
         segment_id=_read_id(reader),
         start_offset=reader(readers.read_int64),
         end_offset=reader(readers.read_int64),
@@ -136,12 +136,12 @@ def _read_segment(reader: _Reader) -> Segment:
         custom_metadata=reader(readers.read_compact_string_as_bytes_nullable),
         state=_read_state(reader),
     )
-    found.txn_index_empty = reader.tagged_fields().get(_TXN_INDEX_EMPTY_TAG) == b"\x01"
-    return found
+    segment.txn_index_empty = reader.tagged_fields().get(_TXN_INDEX_EMPTY_TAG) == b"\x01"
+    return segment
 
 
 def _read_update(reader: _Reader) -> Update:
-    found = Update(
+    update = Update(
         segment_id=_read_id(reader),
         broker_id=reader(readers.read_int32),
         event_timestamp_ms=reader(readers.read_int64),
@@ -149,7 +149,7 @@ def _read_update(reader: _Reader) -> Update:
         state=_read_state(reader),
     )
     reader.tagged_fields()
-    return found
+    return update
 
 
 def _read_partition_delete(reader: _Reader) -> PartitionDelete:
@@ -188,9 +188,8 @@ def _write_segment(writer: BytesIO, segment: Segment) -> None:
     writers.write_int32(writer, i32(segment.segment_size_bytes))
     writers.write_nullable_compact_string(writer, _custom_metadata(segment))
     writers.write_int8(writer, i8(segment.state - 1))
-    writers.write_unsigned_varint(
-        writer, uvarint(int(segment.txn_index_empty))
-    )  # number of tagged fields
+    tagged_fields = int(segment.txn_index_empty)
+    writers.write_unsigned_varint(writer, uvarint(tagged_fields))
     if segment.txn_index_empty:
         writers.write_tagged_field(
             writer, uvarint(_TXN_INDEX_EMPTY_TAG), writers.write_boolean, True

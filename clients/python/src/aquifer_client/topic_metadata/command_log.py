@@ -72,7 +72,9 @@ class _Position:
 
 
 class CommandLog:
-    """An async context manager that does not wait for the topic. Calls raise `RemoteStorageUnavailableError` until it is ready.
+    """Reads and writes segment metadata through the metadata topic. An async context manager.
+
+    Entering it does not wait for the topic. Calls raise `RemoteStorageUnavailableError` until the topic is ready.
 
     Attributes:
         assigned: user partitions whose sources are consumed in the background.
@@ -251,9 +253,8 @@ class CommandLog:
     async def _catch_up(self, topic: TopicInfo, source: int, end: int) -> None:
         async with self._reading.hold(source):
             reached = (await self._position(topic, source)).next_offset
-            offset = max(
-                0, reached - 1
-            )  # the overlap shows whether the log was truncated and refilled
+            # The overlap shows whether the log was truncated and refilled.
+            offset = max(0, reached - 1)
             while reached < end:
                 batches = await self._kafka.fetch(source, offset)
                 async with self._replaying:

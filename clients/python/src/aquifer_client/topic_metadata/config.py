@@ -42,7 +42,7 @@ class TopicManagerConfig:
 
     @classmethod
     def parse(cls, configs: Mapping[str, str]) -> Self:
-        """Raise `InvalidConfigurationError` for an invalid property."""
+        """Parses the properties, and raises `InvalidConfigurationError` for an invalid one."""
         rest = dict(configs)
         servers = rest.pop(f"{_CLIENT_PREFIX}bootstrap.servers", "")
         security = {

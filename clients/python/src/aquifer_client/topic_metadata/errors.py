@@ -1,10 +1,10 @@
-"""The manager's only failure: it never reports a result that it cannot vouch for."""
+"""The errors of the topic-based manager, which fails rather than report a result that may be outdated."""
 
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 
 
 def not_ready(cause: str, *, transient: bool = True) -> RemoteStorageUnavailableError:
-    """A transient cause is retried until the call's deadline; any other needs an operator."""
+    """Returns the error for an unusable topic. A transient cause is retried until the call's deadline; any other needs an operator."""
     return RemoteStorageUnavailableError(
         f"the metadata topic is not ready: {cause}",
         reason=ErrorReason.NOT_READY,
@@ -13,7 +13,7 @@ def not_ready(cause: str, *, transient: bool = True) -> RemoteStorageUnavailable
 
 
 def records_lost(partition: int) -> RemoteStorageUnavailableError:
-    """The topic lacks its header record, or a record that this process has read."""
+    """Returns the error for a partition that lacks its header record, or a record that this process has read."""
     return not_ready(
         f"the leader of its partition {partition} lacks committed records; if this persists,"
         " restore them with `aquifer metadata rebuild`",

@@ -38,11 +38,11 @@ _LATEST = _ALL_REPLICAS = _CONSUMER = -1
 
 _Address: TypeAlias = tuple[str, int]
 _Route: TypeAlias = tuple[_Address, bool]
-"""Appends wait for replication, so they have a connection of their own."""
+"""A broker's address, and whether the connection is for appends. They wait for replication, so they have their own."""
 
 
 class KafkaLog:
-    """Sends each request once, and raises `RemoteStorageUnavailableError` for any failure.
+    """A Kafka client of the metadata topic. It sends each request once, and raises `RemoteStorageUnavailableError` for any failure.
 
     Attributes:
         topic: as of the last `refresh`.
@@ -118,17 +118,13 @@ class KafkaLog:
             raise not_ready(f"its partition {partition} has no leader")
         broker, listener = self._brokers[info.leader], self._config.listener
         if listener is None and (servers := self._config.bootstrap_servers):
-            endpoints = (
-                endpoint for known in self._brokers.values() for endpoint in known.endpoints
+            matching = (
+                endpoint.listener
+                for known in self._brokers.values()
+                for endpoint in known.endpoints
+                if f"{endpoint.host}:{endpoint.port}" in servers
             )
-            listener = next(
-                (
-                    endpoint.listener
-                    for endpoint in endpoints
-                    if f"{endpoint.host}:{endpoint.port}" in servers
-                ),
-                "",
-            )
+            listener = next(matching, "")
         endpoint = broker.endpoints[0] if listener is None else broker.endpoint(listener)
         if endpoint is None:
             raise not_ready(
@@ -146,7 +142,7 @@ class KafkaLog:
         return [found[partition] for partition in partitions]
 
     async def _send(self, address: _Address, request: Any) -> Any:
-        """Return the response's partitions."""
+        """Sends a request for the topic, and returns the partitions of the response."""
         name = semconv.METADATA_TOPIC_SPAN.name.format(request=type(request).__name__)
         is_append = isinstance(request, ProduceRequest)
         is_traced = trace.get_current_span().is_recording()

@@ -55,7 +55,7 @@ def decode_segment(change: bytes) -> RemoteLogSegmentMetadata:
 
 
 class PartitionView:
-    """Valid within one call in the cache's thread. Methods are named after those of the manager that they serve."""
+    """Queries the cache for one user partition. It is valid only within one call in the cache's thread."""
 
     def __init__(self, database: sqlite3.Connection, source: int, tip: TopicIdPartition) -> None:
         self._sql = database.execute
@@ -63,12 +63,13 @@ class PartitionView:
         self._tip = tip
         query = "SELECT id, version, leader_epoch, earliest, delete_state, delete_version FROM user_partition WHERE name = ?"
         row = self._sql(query, (str(tip),)).fetchone() or (None, 0, None, None, None, 0)
-        self._id: int | None = row[0]
-        self.version: int = row[1]
-        self.leader_epoch: int | None = row[2]
-        self.earliest_log_offset: int | None = row[3]
-        self.delete_state = None if row[4] is None else RemotePartitionDeleteState(row[4])
-        self._delete_version: int = row[5]
+        row_id, version, leader_epoch, earliest, state, delete_version = row
+        self._id: int | None = row_id
+        self.version: int = version
+        self.leader_epoch: int | None = leader_epoch
+        self.earliest_log_offset: int | None = earliest
+        self.delete_state = None if state is None else RemotePartitionDeleteState(state)
+        self._delete_version: int = delete_version
 
     @property
     def is_deleted(self) -> bool:
@@ -79,7 +80,7 @@ class PartitionView:
         """The finished segment that holds an offset."""
         if self.is_deleted:
             raise partition_gone(self._tip)
-        _, end, subject = self._floor(epoch, offset)
+        _, end, subject = self._span_at(epoch, offset)
         return self._segment(subject) if subject and offset <= end else None
 
     def run(self, epoch: int, offset: int, max_bytes: int) -> SegmentRun:
@@ -107,9 +108,9 @@ class PartitionView:
             f"{_SEGMENTS} AND finished AND max_timestamp_ms >= ? AND end_offset >= ? ORDER BY start_offset, end_offset DESC, s.subject",
             (self._id, timestamp_ms, min_end_offset),
         ):
-            found = decode_segment(_verified(change))
-            if has_records_of(found, entries, min_end_offset):
-                return found
+            segment = decode_segment(_verified(change))
+            if has_records_of(segment, entries, min_end_offset):
+                return segment
         return None
 
     def page(
@@ -143,7 +144,7 @@ class PartitionView:
         return RecordedLogStart(offset=self.earliest_log_offset, leader_epoch=epoch)
 
     def summary(self) -> PartitionSummary:
-        """Counts and bounds."""
+        """Returns the partition's segment counts and bounds."""
         count, unfinished, oldest_ms, end = self._sql(
             "SELECT count(*), ifnull(sum(NOT finished), 0), ifnull(min(age_ms), -1), ifnull(max(end_offset), -1) FROM segment WHERE part = ?",
             (self._id,),
@@ -190,7 +191,7 @@ class PartitionView:
         return change.delete_state is not None
 
     def _subject(self, segment_id: RemoteLogSegmentId) -> bytes:
-        """Scoped to the source, so that no result depends on which other sources were read."""
+        """Returns a segment's key in the cache. It includes the source, so that no result depends on which other sources were read."""
         return self._source.to_bytes(2) + segment_id.id.raw
 
     def _latest(self, subject: bytes) -> RemoteLogSegmentMetadata | None:
@@ -200,11 +201,11 @@ class PartitionView:
         return decode_segment(_verified(row[0])) if row else None
 
     def _segment(self, subject: bytes) -> RemoteLogSegmentMetadata:
-        if (found := self._latest(subject)) is None:
+        if (segment := self._latest(subject)) is None:
             raise sqlite3.DatabaseError("a span refers to a missing segment")
-        return found
+        return segment
 
-    def _floor(self, epoch: int, offset: int) -> tuple[int, int, bytes]:
+    def _span_at(self, epoch: int, offset: int) -> tuple[int, int, bytes]:
         """The last visible span that starts at or below an offset."""
         return self._sql(
             "SELECT start_offset, end_offset, subject FROM span WHERE part = ? AND epoch = ? AND start_offset <= ?"
@@ -217,7 +218,7 @@ class PartitionView:
         for start, end, subject, has_txn in self._sql(
             "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch = ? AND start_offset >= ?"
             " AND visible ORDER BY start_offset",
-            (self._id, epoch, self._floor(epoch, offset)[0]),
+            (self._id, epoch, self._span_at(epoch, offset)[0]),
         ):
             if not start <= reached + 1 <= end:
                 return
@@ -227,7 +228,7 @@ class PartitionView:
     def _has_transactions(self, epoch: int, offset: int) -> bool:
         rows = self._sql(
             "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = ? AND (epoch, start_offset) >= (?, ?) LIMIT 1",
-            (self._id, epoch, self._floor(epoch, offset)[0]),
+            (self._id, epoch, self._span_at(epoch, offset)[0]),
         )
         return rows.fetchone() is not None
 

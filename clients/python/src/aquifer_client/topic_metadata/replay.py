@@ -166,8 +166,7 @@ class _Writer(PartitionView):
         if segment.state is _DELETED:
             self._sql("DELETE FROM segment WHERE (part, start_offset, subject) = (?, ?, ?)", key)
         else:
-            newest_ms = segment.max_timestamp_ms
-            age_ms = newest_ms if newest_ms >= 0 else segment.event_timestamp_ms
+            newest_ms, age_ms = segment.max_timestamp_ms, segment.age_mark_ms
             row = (*key, event, segment.end_offset, is_finished, newest_ms, age_ms)
             self._sql("REPLACE INTO segment VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
         if is_finished != (before is _FINISHED):
@@ -183,7 +182,7 @@ class _Writer(PartitionView):
                 self._raise_highest(epoch, end)
             else:
                 self._sql(f"DELETE FROM span {where}", key)
-            reached = self._floor(epoch, start - 1)[1]
+            reached = self._span_at(epoch, start - 1)[1]
             for first, other, last, visible in self._sql(
                 "SELECT start_offset, subject, end_offset, visible FROM span WHERE part = ? AND epoch = ?"
                 " AND start_offset BETWEEN ? AND ? ORDER BY start_offset, end_offset DESC, version DESC",

@@ -7,7 +7,7 @@ from aquifer_core.errors import ErrorReason, InvalidConfigurationError, InvalidR
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """The most of something that a caller may send or store.
+    """A limit on what a caller may send or store. `most` is the largest amount allowed.
 
     Attributes:
         name: what is limited, in the words of its row in `docs/reference/limits.md`: "Length of a group id".

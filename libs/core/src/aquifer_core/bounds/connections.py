@@ -17,7 +17,7 @@ SCRAM_MESSAGE: Final = Bound("Size of a SCRAM message", 4_096, "bytes", "Use a s
 SCRAM_LOGIN_NAME: Final = Bound(
     "User name in a SCRAM login", 1_024, "characters", "Use a shorter user name."
 )
-"""After Unicode normalization, which can turn one character into 18."""
+"""The name is measured after Unicode normalization, which can turn one character into 18."""
 KEY_SET_BYTES: Final = Bound(
     "Size of an identity provider's key set", 1 << 20, "bytes", "Publish only the current keys."
 )

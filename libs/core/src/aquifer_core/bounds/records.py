@@ -41,4 +41,4 @@ BATCHES_PER_PARTITION: Final = Bound(
 PRODUCERS_PER_PARTITION: Final = Bound(
     "Producer ids that a partition remembers", 50_000, "producers", "Reuse producers."
 )
-"""Never an error: the producers that wrote longest ago expire early."""
+"""Exceeding it is never an error: the producers that wrote longest ago expire early."""

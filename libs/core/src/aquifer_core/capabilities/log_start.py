@@ -20,7 +20,7 @@ class RecordedLogStart:
     """A log start offset in metadata.
 
     Attributes:
-        leader_epoch: of the leader that recorded it; None if unknown, as after a rebuild.
+        leader_epoch: the epoch of the leader that recorded it; None if unknown, as after a rebuild.
     """
 
     offset: int
@@ -41,7 +41,7 @@ class RecordedLogStart:
 
 @runtime_checkable
 class LogStarts(Protocol):
-    """Tells who recorded a log start offset, and takes back one of an abandoned lineage."""
+    """Reports which leader epoch recorded a log start offset, and withdraws one that belongs to an abandoned lineage."""
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition

@@ -26,16 +26,16 @@ class Replacement:
     compacts: bool = False
 
     def at(self, generation: int) -> Self:
-        """The same, with this generation in its output."""
+        """Returns this replacement with the given generation in its output."""
         rewrite = replace(self.output.rewrite or SegmentRewrite(), generation=generation)
         return replace(self, output=replace(self.output, rewrite=rewrite))
 
 
 @runtime_checkable
 class SegmentReplacement(Protocol):
-    """Begin a replacement, upload its output, then commit it. An output that is not committed is rolled back like a failed copy.
+    """Replaces segments in three steps: begin, upload the output, commit. An uncommitted output is rolled back like a failed copy.
 
-    Both steps are idempotent, and change nothing if they raise one of these:
+    Beginning and committing are idempotent, and change nothing if they raise one of these:
 
     * `StaleLeaderEpochError`: a higher leader epoch has been seen.
     * `PreconditionError`: there is an obstacle.

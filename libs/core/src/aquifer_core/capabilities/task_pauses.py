@@ -16,7 +16,7 @@ __all__ = [
     "check_new_pauses",
 ]
 
-_MOST_CHARACTERS: Final = 1000
+_MAX_CHARACTERS: Final = 1000
 
 PauseTarget: TypeAlias = TopicIdPartition | str
 """A partition, or a topic name that covers all its partitions regardless of topic id."""
@@ -89,12 +89,12 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
     if "" in targets:
         raise InvalidRequestError("a pause requires a topic name")
     for name, text in (("paused_by", paused_by), ("reason", reason)):
-        if len(text) > _MOST_CHARACTERS or "\0" in text:
+        if len(text) > _MAX_CHARACTERS or "\0" in text:
             raise InvalidRequestError(
-                f"{name} must have at most {_MOST_CHARACTERS} characters and no NUL",
+                f"{name} must have at most {_MAX_CHARACTERS} characters and no NUL",
                 metadata={"field": name},
             )
     topics = [target if isinstance(target, str) else target.topic for target in set(targets)]
     check_topic_names(*topics)
-    each_bytes = PAUSE_OVERHEAD_BYTES + len((paused_by + reason).encode(errors="replace"))
-    TASK_PAUSES.check(sum(each_bytes + len(topic) for topic in topics))
+    pause_bytes = PAUSE_OVERHEAD_BYTES + len((paused_by + reason).encode(errors="replace"))
+    TASK_PAUSES.check(sum(pause_bytes + len(topic) for topic in topics))

@@ -1,4 +1,4 @@
-"""The object with which a leader hands sealed logs over to the journal.
+"""The object with which a leader hands the sealed logs of a converted topic over to the journal.
 
 It is stored before the leader's final report, and so before any replica is deleted or the journal acknowledges a record. It does not
 prove that the conversion ended, but all that it says is true either way.
@@ -30,7 +30,7 @@ class SealedLog(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandOver:
-    """Some partitions of one topic.
+    """The sealed logs of some partitions of one topic, with the topic's configs.
 
     Attributes:
         version: The version of the cluster metadata in which the topic had `configs`.
@@ -81,7 +81,7 @@ class HandOver:
 
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
-    """Each partition as of its last attempt. Within one version, a log's bounds only rise."""
+    """Returns each partition's log from the last attempt at a conversion. Within one version, a log's bounds only rise."""
     logs = [(hand_over, log) for hand_over in hand_overs for log in hand_over.logs]
     logs.sort(key=lambda pair: (pair[0].version, pair[1]))
     return {

@@ -25,7 +25,7 @@ class TrashReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disposal:
-    """What a storage service does with a segment that it is asked to delete; see `GetDisposalResponse`."""
+    """What a storage service does with a segment that it is asked to delete: keep it in the trash for `keep_ms`, or erase it if that is 0."""
 
     keep_ms: int = 0
     reason: str = TrashReason.UNKNOWN

@@ -25,7 +25,7 @@ _MAX_CACHED_NAME: Final = 256
 
 
 class Decision(NamedTuple):
-    """A verdict with its grounds.
+    """An authorization decision, with the ACLs that led to it.
 
     Attributes:
         has_acls: the resource has an ACL, for whichever principal or operation.

@@ -1,4 +1,4 @@
-"""A point in the history of the metadata database. A process that keeps one can prove that the database has gone back."""
+"""A point in the history of the metadata database. A process that keeps one can prove that the database has lost commits."""
 
 import hashlib
 import re
@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 POSITION_HEADER: Final = "aquifer-database-position"
-"""In a request, the newest position that the caller has seen. In the trailers of a response, one that covers the response."""
+"""Carries the newest position that the caller has seen in a request, and one that covers the response in its trailers."""
 
 RECOVERY_HEADER: Final = "aquifer-recovery"
-"""Present in the requests of `aquifer status` and the rebuild, which are served from a database that went back."""
+"""Marks the requests of `aquifer status` and the rebuild, which are served even from a database that has lost commits."""
 
 REBUILD_REMEDY: Final = (
     "stop all brokers and run `aquifer metadata rebuild` (docs/operate/recovery.md)"
@@ -40,10 +40,10 @@ class DatabasePosition:
         return cls(number=int(found[1]), writer=found[2], cluster=found[3]) if found else None
 
     def __str__(self) -> str:
-        """Always 52 characters, which sort as the positions do."""
+        """Formats the position as 52 characters, which sort as the positions do."""
         return f"{self.number:018d}-{self.writer}-{self.cluster}"
 
 
 def cluster_digest(cluster_id: str) -> str:
-    """16 hex digits for a cluster id, which may be any text."""
+    """Hashes a cluster id, which may be any text, to 16 hex digits."""
     return hashlib.sha256(cluster_id.encode()).hexdigest()[:16]

@@ -21,7 +21,13 @@ _OF_COMPACTION: Final = ("delete.retention.ms", "min.compaction.lag.ms")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterDefault:
-    """See the message of this name. `value` is a `default_text`."""
+    """The cluster's default of a topic config that deletes records.
+
+    Attributes:
+        value: The `default_text` on which the brokers last agreed.
+        dispute: Says which brokers have another value. Unless it is empty, topics that rely on the default delete nothing.
+        is_changing: The dispute will end by itself, because every broker states the same new value.
+    """
 
     key: str
     value: str
@@ -30,7 +36,7 @@ class ClusterDefault:
 
 
 def default_text(value: int | Iterable[str] | None) -> str:
-    """One spelling for equal values of these configs; empty for none."""
+    """Formats a default so that equal values have equal text. None becomes the empty string."""
     if isinstance(value, int):
         return str(max(value, -1))
     return ",".join(sorted(set(value or ())))

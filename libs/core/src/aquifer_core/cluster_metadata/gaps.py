@@ -7,7 +7,10 @@ from typing import NamedTuple
 
 
 class Gap(NamedTuple):
-    """See the message of this name. It hides nothing: readers consult it only for records that they cannot find."""
+    """Offsets of a partition whose records are lost, up to the exclusive `end_offset`. An operator may have `accepted` the loss.
+
+    A gap hides nothing: readers consult it only for records that they cannot find.
+    """
 
     partition: int
     start_offset: int
@@ -21,7 +24,7 @@ class Gap(NamedTuple):
 
 
 def offsets_text(offsets: range) -> str:
-    """Such as `240-299`."""
+    """Formats a range with its inclusive end, such as `240-299`."""
     return f"{offsets.start}-{offsets.stop - 1}"
 
 

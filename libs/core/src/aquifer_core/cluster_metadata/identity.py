@@ -1,4 +1,4 @@
-"""Names the database that a process serves: its cluster, and the rebuild that it stems from."""
+"""The identity of the database that a process serves: its cluster, and the rebuild that it stems from."""
 
 from typing import Final
 
@@ -6,10 +6,10 @@ from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 
 IDENTITY_HEADER: Final = "aquifer-cluster"
-"""In the trailers of the metadata service, its database's identity. In a request, the identity that the caller has learned there."""
+"""Carries the database's identity in the metadata service's trailers, and the identity that the caller has learned there in a request."""
 
 USER_AGENT: Final = "aquifer-rewrites"
-"""In the user agent of every channel. Releases that do not know merged and compacted segments lack it."""
+"""Part of every channel's user agent. Releases before 0.4.0, which do not know merged and compacted segments, lack it."""
 
 USED_STORE: Final = (
     "the database is empty, but its bucket and key prefix already hold a cluster. If that cluster's database was lost,"
@@ -18,7 +18,7 @@ USED_STORE: Final = (
 
 
 def identity_of(cluster: str, rebuilt_at: int) -> str:
-    """Takes a `cluster_digest`, and the position number of the last rebuild or 0."""
+    """Builds an identity from a `cluster_digest` and the position number of the last rebuild, or 0."""
     return f"{cluster}-{rebuilt_at}"
 
 
@@ -28,7 +28,7 @@ def cluster_of(identity: str) -> str:
 
 
 def mismatch(service: str, own: str, callers: str) -> RemoteStorageUnavailableError:
-    """The refusal of a caller. It is unavailable, because every client treats that as a reason to change nothing."""
+    """Returns the error for a caller with another identity. It is UNAVAILABLE, because every client then changes nothing."""
     other = (
         "another database of this cluster than its caller, as in a rehearsal or after a rebuild"
         if cluster_of(own) == cluster_of(callers)

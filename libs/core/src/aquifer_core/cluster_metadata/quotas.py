@@ -11,7 +11,7 @@ PRODUCER_BYTE_RATE: Final = "producer_byte_rate"
 CONSUMER_BYTE_RATE: Final = "consumer_byte_rate"
 QUOTA_TYPES: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE)
 DEFAULT: Final = ""
-"""In place of a name: every user, or every client id, without a quota of its own."""
+"""Stands in for a name, and means every user, or every client id, without a quota of its own."""
 
 _MAX_RATE: Final = 2.0**63
 

@@ -10,11 +10,11 @@ READ_REPLICA_OF: Final = "aquifer.read.replica.of"
 """The broker setting, and the internal config that marks a replica's topics. Both name the source."""
 READ_REPLICA_FEATURE: Final = "read-replica"
 READ_REPLICA_HEADER: Final = "aquifer-read-replica"
-"""In a request: the caller is a read replica, and wants no more rights than that role has."""
+"""Marks the request of a read replica, which wants no more rights than that role has."""
 
 
 class SourceTopic(NamedTuple):
-    """See the message of this name."""
+    """A tiered topic of the source. `leader_epoch` is the highest in its segments."""
 
     topic_id: KafkaUuid
     name: str
@@ -31,7 +31,10 @@ class SourceTopics(NamedTuple):
 
 
 class SourceRange(NamedTuple):
-    """See the message of this name."""
+    """The offsets of a source partition that are tiered, and that its leader would return. `end_offset` is exclusive.
+
+    `next_epoch` is an epoch that is known to begin at `end_offset`, so that tiered records from there on were given up, or else -1.
+    """
 
     start_offset: int
     end_offset: int
@@ -42,7 +45,7 @@ class SourceRange(NamedTuple):
 
 
 class EpochFloor(NamedTuple):
-    """See the message of this name."""
+    """The lowest leader epoch that a partition may have."""
 
     topic_id: KafkaUuid
     partition: int

@@ -16,7 +16,7 @@ EPOCH_GAP: Final = 100_000
 """Added to the highest epoch found, to skip epochs that clients saw but no surviving copy records."""
 
 AWAITED_JOURNAL: Final = -1
-"""Among the brokers that a recovery awaits, it stands for the rebuild of the journal."""
+"""Stands for the rebuild of the journal in the list of brokers that a recovery awaits."""
 
 JOURNAL_PENDING: Final = (
     "the journal is not restored yet; wait for `aquifer metadata rebuild --apply`, or repeat it"

@@ -7,7 +7,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 
 
 def rack_alternated(brokers: Iterable[BrokerInfo]) -> list[BrokerInfo]:
-    """The ring: one broker of each rack in turn."""
+    """Orders brokers into the ring, which takes one broker of each rack in turn."""
     racks: dict[str, deque[BrokerInfo]] = defaultdict(deque)
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
         racks[broker.rack].append(broker)
@@ -24,7 +24,7 @@ def rack_alternated(brokers: Iterable[BrokerInfo]) -> list[BrokerInfo]:
 def shifted_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """The broker at position `leader`, then followers from further on in each round.
+    """Chooses the broker at position `leader` as leader, and followers that lie further on with each pass (`round_`) over the ring.
 
     Each follower goes to a rack that has the fewest of the partition's replicas.
     """
@@ -45,7 +45,7 @@ def shifted_replicas(
 def fixed_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """Only the followers' order varies, so that they share the partitions of a failed leader."""
+    """Chooses the same replicas in every pass. Only the followers' order varies, so that they share the partitions of a failed leader."""
     first, *followers = shifted_replicas(ring, leader, 0, factor)
     shift = round_ % max(1, len(followers))
     return (first, *followers[shift:], *followers[:shift])

@@ -18,7 +18,7 @@ class StoreBinding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerState:
-    """The cluster that a database describes; see `DescribeOwnerResponse`."""
+    """The cluster that a database describes. `DescribeOwnerResponse` in the `.proto` files documents the fields."""
 
     cluster_id: str
     version: int

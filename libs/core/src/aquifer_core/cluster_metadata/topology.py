@@ -23,7 +23,7 @@ VERIFIED_CONVERSION_FEATURE: Final = "verified-conversion"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
-"""The broker lacks something that diskless topics need, and another has it. It comes and goes within a registration."""
+"""The broker lacks a dependency of diskless topics that another broker has. This feature comes and goes within a registration."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -88,7 +88,7 @@ class LogEnd:
     """The end of a replica's log.
 
     Attributes:
-        leader_epoch: That of its last record, -1 if it has none.
+        leader_epoch: The epoch of its last record, -1 if it has none.
         synced_epoch: A later epoch in which the log had caught up with the leader, 0 if there is none.
     """
 
@@ -161,9 +161,7 @@ class TopicInfo:
         """A partition by its number."""
         if 0 <= number < len(self.partitions) and self.partitions[number].partition == number:
             return self.partitions[number]
-        return next(
-            (partition for partition in self.partitions if partition.partition == number), None
-        )
+        return next((info for info in self.partitions if info.partition == number), None)
 
     def id_of(self, number: int) -> TopicIdPartition:
         """The full identity of a partition."""
@@ -176,7 +174,7 @@ class ClusterUpdate:
 
     Attributes:
         removed_broker_epoch: In a snapshot, the highest epoch of a registration that was deleted.
-        defaults: All of them; none in a heartbeat, or from an earlier release.
+        defaults: All of the cluster's defaults. Empty in a heartbeat, and from a release before 0.4.0.
     """
 
     version: int

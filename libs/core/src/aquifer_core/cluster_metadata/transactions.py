@@ -83,7 +83,7 @@ class Transaction:
 
     @property
     def recovered_decision(self) -> "Decision | None":
-        """Set if a rebuild has restored it from the manifest. Only such a transaction is complete and has partitions."""
+        """The outcome of a transaction that a rebuild restored from the manifest, or None. Only such a one is complete and has partitions."""
         if self.phase not in COMPLETED.values() or not self.partitions:
             return None
         return Decision(
@@ -96,7 +96,7 @@ class Transaction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """An outcome that stays true however old it gets.
+    """The outcome of a transaction, in a form that stays true however old it gets.
 
     All earlier markers of the producer have a lower `coordinator_epoch`, and its next transaction began only after every
     partition had a marker of that epoch or a later one.
@@ -108,7 +108,7 @@ class Decision:
     committed: bool
 
     def decides(self, producer_epoch: int, last_coordinator_epoch: int) -> bool:
-        """Whether it is that of the producer's open transaction, given a log's state of the producer."""
+        """Whether this is the outcome of the producer's open transaction in a log, given that log's state of the producer."""
         return (
             producer_epoch == self.producer_epoch
             and last_coordinator_epoch < self.coordinator_epoch

@@ -47,7 +47,7 @@ class WalSection(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WalReport:
-    """A leader's statement that its partition needs no file with an epoch up to `floor`, except `files`.
+    """A leader's statement that its partition needs no file with a WAL epoch up to `floor`, except `files`.
 
     Attributes:
         floor: The leader admits no more batches from files of this WAL epoch or an earlier one.
@@ -61,11 +61,13 @@ class WalReport:
 
 
 def validated_floor(report: WalReport, *, floor: int, leader_epoch: int) -> int:
-    """The highest WAL epoch whose unlisted files a report releases; -1 if it proves nothing (rule W5).
+    """Returns the highest WAL epoch whose unlisted files a report releases, or -1 if it is not from the current leader.
+
+    This is rule W5 in docs/internals/wal.md.
 
     Args:
-        report: From a broker that believes it is the leader.
-        floor: The cluster's floor.
+        report: Comes from a broker that believes it is the leader.
+        floor: The cluster's floor: the newest WAL epoch whose files can get no more commits.
         leader_epoch: The partition's epoch, read together with `floor` or after it.
     """
     return min(floor, report.floor) if report.leader_epoch >= leader_epoch else -1
@@ -124,7 +126,7 @@ class WalCatalog(Protocol):
         """Records a file, pinned by all its partitions, unless it is recorded already."""
 
     async def summary(self) -> WalSummary:
-        """The epoch, the floor and totals."""
+        """Returns the current WAL epoch, the floor and the totals of all files."""
 
     def files(self, *, deletable: bool = False, with_pins: bool = False) -> AsyncIterator[WalFile]:
         """Lists files by epoch.

@@ -11,7 +11,7 @@ from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerIn
 
 
 def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerInfo]:
-    """The live brokers that can serve a kind of topic. Those that have withdrawn count only if all have."""
+    """Returns the live brokers that can serve a kind of topic. Withdrawn brokers count only if all have withdrawn."""
     live = [
         broker
         for broker in brokers
@@ -21,7 +21,7 @@ def serving(brokers: Iterable[BrokerInfo], *, coordinated: bool) -> list[BrokerI
 
 
 def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int, ...]]:
-    """The ids of those that have a rack and the listener."""
+    """Groups the ids of the brokers that have a rack and the listener by their rack."""
     zones: dict[str, list[int]] = {}
     for broker in brokers:
         if broker.rack and broker.endpoint(listener):
@@ -30,9 +30,9 @@ def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int
 
 
 def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) -> int:
-    """The broker of a zone that serves a coordinated partition; the home if it is among them, or there are none.
+    """Chooses which of a zone's brokers serves a coordinated partition: its leader, if that is among them or the zone has none.
 
-    Rendezvous hashing spreads the partitions, and gives each one copy per zone.
+    Rendezvous hashing spreads the partitions, and has one broker in each zone follow each log.
     """
     if not brokers or partition.leader in brokers:
         return partition.leader
@@ -43,7 +43,7 @@ def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) 
 
 
 def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:
-    """The broker of a zone that serves a leader-based partition: an in-sync replica, else the real leader.
+    """Chooses which of a zone's brokers serves a leader-based partition: an in-sync replica, or else the real leader.
 
     Rendezvous hashing keeps the choice stable. Diskless partitions of one leader have the same
     followers, so they go to one broker per zone, whose files then need few commit requests.

@@ -48,7 +48,7 @@ class Conversion:
 
     Attributes:
         failures: Attempts that were given up.
-        failed_in: The phase in which the last of them was.
+        failed_in: The phase in which the last attempt was given up.
         since_ms: When the phase began, by the database's clock; 0 before the first attempt.
     """
 
@@ -67,7 +67,7 @@ class Conversion:
 
 
 def conversion_of(stored: Mapping[str, str]) -> Conversion | None:
-    """None unless the topic is being converted. Earlier releases let users store any text under the key."""
+    """Returns the state of a topic's conversion, or None if there is none. Releases before 0.4.0 let users store any text under the key."""
     if (text := stored.get(CONVERSION)) is None:
         return None
     try:

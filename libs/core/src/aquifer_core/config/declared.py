@@ -1,4 +1,4 @@
-"""Tells the topic configs that a user has set from those that the cluster has added.
+"""Distinguishes the topic configs that a user has set from those that the cluster has added.
 
 Both are stored in one map, so that every release reads the values in force. Where the cluster could
 have added a key, a marker beside it records that a user set it. Tools that reconcile topics are shown
@@ -54,7 +54,7 @@ def configs_to_store(
     """A topic's configs with the implied ones and the markers. A change to the mode `coordinator` is stored as a conversion.
 
     Args:
-        configs: Those of a new topic, or `before` with the changes applied.
+        configs: The configs of a new topic, or `before` with the changes applied.
         before: What was stored before the change; None for a new topic.
         given: The keys that the change names.
     """

@@ -104,27 +104,27 @@ def refusal(key: str, value: str, remedy: str) -> InvalidConfigurationError:
 
 
 def at_least(low: int) -> Validator:
-    """A number not below `low`."""
+    """Returns a validator that accepts numbers from `low` up."""
     return lambda value: None if value >= low else f"must be at least {low}"
 
 
 def between(low: float, high: float) -> Validator:
-    """A number in an inclusive range."""
+    """Returns a validator that accepts numbers in an inclusive range."""
     return lambda value: None if low <= value <= high else f"must be between {low} and {high}"
 
 
 def one_of(*allowed: str) -> Validator:
-    """One of the given strings."""
+    """Returns a validator that accepts one of the given strings."""
     return lambda value: None if value in allowed else f"must be one of {', '.join(allowed)}"
 
 
 def each_of(*allowed: str) -> Validator:
-    """A list of allowed words."""
+    """Returns a validator that accepts a list of the given strings."""
     return lambda items: None if set(items) <= set(allowed) else f"give any of {', '.join(allowed)}"
 
 
 def not_empty(value: Any) -> str | None:
-    """A non-empty value."""
+    """A validator that accepts any value that is not empty."""
     return None if value else "must not be empty; set a value or remove the key"
 
 

@@ -400,7 +400,7 @@ def is_converting_compacted(configs: Mapping[str, str]) -> bool:
 
 
 def diskless_mode(configs: Mapping[str, str]) -> str | None:
-    """`leader` or `coordinator`; None unless the topic is diskless."""
+    """Returns the mode of a diskless topic, `leader` or `coordinator`, and None for any other topic."""
     if not is_true(configs, DISKLESS_ENABLE) or is_converting_compacted(configs):
         return None
     return "coordinator" if is_coordinated(configs) else "leader"
@@ -492,7 +492,7 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
 
 
 def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-    """The log of a compacted topic is uploaded whole, and by its own rules."""
+    """Refuses to start or stop compaction of a tiered topic in a conversion, because a compacted log is uploaded whole by its own rules."""
     is_switched = is_converting_compacted(configs) != is_converting_compacted(before)
     if is_switched and is_true(before, REMOTE_STORAGE_ENABLE):
         remedy = "a tiered topic cannot start or stop compaction during a conversion; change the policy once that is complete"

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from operator import attrgetter
 
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -64,7 +65,7 @@ class PartitionFacts:
             for known in self.segments.values()
             if leader_epoch is None or leader_epoch in known.metadata.segment_leader_epochs
         ]
-        return sorted(listed, key=lambda found: (found.start_offset, found.segment_id.id))
+        return sorted(listed, key=attrgetter("start_offset", "segment_id.id"))
 
     def referenced(self, epoch: int) -> list[tuple[int, int, KnownSegment]]:
         """(first, last offset, segment) of the epoch's finished segments that no other one covers, by first offset."""
@@ -79,18 +80,12 @@ class PartitionFacts:
     def summary(self) -> PartitionSummary:
         """The partition's summary."""
         listed = self.listed()
-        ages = [
-            segment.max_timestamp_ms
-            if segment.max_timestamp_ms >= 0
-            else segment.event_timestamp_ms
-            for segment in listed
-        ]
         return PartitionSummary(
             version=self.version,
             earliest_log_offset=self.earliest_log_offset,
             segments=len(listed),
             unfinished_segments=sum(segment.state is not _FINISHED for segment in listed),
-            oldest_timestamp_ms=min(ages, default=-1),
+            oldest_timestamp_ms=min((segment.age_mark_ms for segment in listed), default=-1),
             highest_end_offset=max((segment.end_offset for segment in listed), default=-1),
             highest_offsets=dict(self.highest_offsets),
         )

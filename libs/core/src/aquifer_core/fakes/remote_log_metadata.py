@@ -2,6 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 
 from aquifer_core.capabilities.log_start import RecordedLogStart, moves_log_start
 from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
@@ -126,15 +127,7 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
     def _forget(self, partition: PartitionFacts) -> None:
         for known in partition.segments.values():
             before = known.metadata
-            gone = before.with_update(
-                RemoteLogSegmentMetadataUpdate(
-                    segment_id=before.segment_id,
-                    event_timestamp_ms=before.event_timestamp_ms,
-                    state=_State.DELETE_SEGMENT_FINISHED,
-                    broker_id=before.broker_id,
-                    custom_metadata=before.custom_metadata,
-                )
-            )
+            gone = replace(before, state=_State.DELETE_SEGMENT_FINISHED)
             self._history.add(gone, before.state, None, "partition deleted")
         partition.forget()
 
@@ -182,20 +175,15 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         if first < 0 or entries[first][1] < offset:
             return SegmentRun(segments=(), may_have_transactions=False)
         chain = [(start, end, known.metadata) for start, end, known in entries[first:]]
-        finished = [
+        remaining = [segment for _, _, segment in chain] + [
             segment
             for segment in partition.listed()
             if segment.state is _State.COPY_SEGMENT_FINISHED
-        ]
-        later = [
-            segment for segment in finished if max(segment.segment_leader_epochs) > leader_epoch
+            and max(segment.segment_leader_epochs) > leader_epoch
         ]
         return SegmentRun(
             segments=tuple(trimmed_run(chain, offset, max_bytes)),
-            may_have_transactions=not all(
-                segment.txn_index_empty
-                for segment in (*later, *(segment for _, _, segment in chain))
-            ),
+            may_have_transactions=not all(segment.txn_index_empty for segment in remaining),
         )
 
     async def find_segment_for_timestamp(
@@ -304,7 +292,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         """Do nothing: the metadata is kept."""
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Always true."""
         return True
 
     def watch_partition(

@@ -3,7 +3,7 @@
 import hashlib
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
@@ -87,12 +87,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         stored = self._segments[segment_id]
         log = bytearray(stored.log)
         log[position] ^= 0xFF
-        self._segments[segment_id] = _Stored(
-            metadata=stored.metadata,
-            log=bytes(log),
-            indexes=stored.indexes,
-            log_sha256=stored.log_sha256,
-        )
+        self._segments[segment_id] = replace(stored, log=bytes(log))
 
     @property
     def segment_ids(self) -> frozenset[RemoteLogSegmentId]:
@@ -106,7 +101,6 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
-        """Stores a segment."""
         self._called("copy_log_segment_data")
         _check(metadata, data)
         log = b"".join([bytes(piece) async for piece in data.log_segment.chunks()])
@@ -132,7 +126,6 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         start_position: int,
         end_position: int | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """The log's bytes of a range of positions."""
         self._called("fetch_log_segment")
         if start_position < 0 or (end_position is not None and end_position < start_position):
             raise InvalidRequestError(
@@ -158,7 +151,6 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[bytes | memoryview]:
-        """Whole record batches from an offset."""
         self._called("fetch_records")
         if max_bytes <= 0:
             raise InvalidRequestError(f"max_bytes is {max_bytes}; it must be positive")
@@ -181,7 +173,6 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
                 return
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        """A whole index."""
         self._called("fetch_index")
         index = self._get(metadata).indexes.get(index_type)
         if index is None:
@@ -196,12 +187,10 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
         return index
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        """Deletes a segment."""
         self._called("delete_log_segment_data")
         self._segments.pop(metadata.segment_id, None)
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        """Describe a stored segment."""
         self._called("describe_segment")
         return _described(self._get(metadata))
 

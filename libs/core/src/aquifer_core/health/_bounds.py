@@ -1,4 +1,4 @@
-"""Decides whether a log's bounds have moved only for a reason.
+"""Detects records that a log has lost at its start or end, by comparing its bounds with those of the last audit.
 
 Code that deletes records on purpose first declares the new log start. The audit needs no knowledge of the other code that
 moves a start or an end: any start above the declared one, and any end below one that it has seen, is a loss.
@@ -52,7 +52,10 @@ class Loss(NamedTuple):
 
 
 class KnownBounds(NamedTuple):
-    """See the message of this name."""
+    """What the audit last knew of a log.
+
+    The log start may rise up to `start_offset`. `end_offset` is a high watermark that the leader of `leader_epoch` reported.
+    """
 
     start_offset: int = 0
     end_offset: int = 0
@@ -61,21 +64,21 @@ class KnownBounds(NamedTuple):
     losses: tuple[Loss, ...] = ()
 
     def accepted(self) -> "KnownBounds":
-        """After an operator has accepted the losses."""
+        """Returns the bounds after an operator has accepted the losses."""
         risen = (loss.end_offset for loss in self.losses if loss.move is Move.START_ROSE)
         return self._replace(start_offset=max([self.start_offset, *risen]), losses=())
 
     def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
-        """One for each loss."""
+        """Yields a finding for each loss."""
         return (_finding(where, loss) for loss in self.losses)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenBounds:
-    """A leader's answer, with what the cluster metadata says of its partition.
+    """The bounds that a leader reports, with what the cluster metadata says of its partition.
 
     Attributes:
-        highest_start_offset: Of all replicas; None while one has not told the leader.
+        highest_start_offset: The highest log start of all replicas; None while one has not reported to the leader.
         latest_epochs: The last entries of the leader's lineage, as epoch and start offset.
     """
 
@@ -90,18 +93,21 @@ class SeenBounds:
     is_expiration_paused: bool = False
 
     def end_of(self, leader_epoch: int) -> int:
-        """Where the records of a leader and its predecessors end."""
+        """Returns the offset at which the records of a leader epoch and all earlier ones end."""
         later = (start for epoch, start in self.latest_epochs if epoch > leader_epoch)
         return min(self.end_offset, next(later, self.end_offset))
 
 
 def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
-    """What is known after a leader's answer, which must be newer than `known`. It equals `known` if the log is unchanged."""
+    """Updates the known bounds from a leader's report, which must be newer than `known`. An unchanged log leaves them equal."""
     return _with_start(_with_end(known, seen), seen)
 
 
 def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
-    """Every later leader begins at or after a high watermark, so its lineage shows a fall even after producers have passed it."""
+    """Updates the known end, and records a loss if it fell.
+
+    Every later leader begins at or after a high watermark, so its lineage shows a fall even after producers have passed it.
+    """
     back = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
     losses = [loss for loss in known.losses if loss not in back]
     start = max([known.start_offset, *(loss.log_start_offset for loss in back)])

@@ -27,7 +27,7 @@ class OffsetEvidence:
         segments: Leader epoch and offsets of finished segments, or of runs of them.
         lineage: The leader's epochs with their start offsets. Segments count only within it; if it is empty, all do.
         journaled: The offsets that readers look for in chunks of the journal, which keep their WAL files.
-        gaps: Those that are recorded.
+        gaps: The losses that are already recorded.
     """
 
     tiered: range
@@ -50,7 +50,7 @@ class Unaccounted(NamedTuple):
     unjournaled: Sequence[range]
 
     def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
-        """None if every offset is accounted for."""
+        """Yields a finding for each kind of missing offsets, and nothing if every offset is accounted for."""
         name = f"{where.topic}-{where.partition}"
         if self.lost:
             yield FindingCode.OFFSETS_MISSING.found_in(
@@ -67,7 +67,7 @@ class Unaccounted(NamedTuple):
 
 
 def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
-    """Takes time linear in the segments, if they are in order."""
+    """Finds the offsets that nothing holds. It takes time linear in the segments, if they are in order."""
     accepted = [gap.offsets for gap in evidence.gaps if gap.accepted]
     reported = [gap.offsets for gap in evidence.gaps if not gap.accepted]
     holes = without([evidence.tiered], _in_lineage(evidence))
@@ -83,7 +83,10 @@ def accept_command(topic: str, partition: int | None) -> str:
 
 
 def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:
-    """Readers find a segment by leader epoch and offset, so one that an unclean election gave up holds nothing for them."""
+    """Yields the segments' offsets that lie within the leader's lineage.
+
+    Readers find a segment by leader epoch and offset, so one that an unclean election gave up holds nothing for them.
+    """
     borders = pairwise([*evidence.lineage, (-1, evidence.tiered.stop)])
     spans = {epoch: (start, end) for (epoch, start), (_, end) in borders}
     for epoch, offsets in evidence.segments:
@@ -94,7 +97,7 @@ def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:
 
 
 def ranges_text(ranges: Sequence[range]) -> str:
-    """The first few, for a message."""
+    """Formats the first few ranges for a message, and counts the others."""
     more = len(ranges) - _NAMED_RANGES
     return ", ".join(map(offsets_text, ranges[:_NAMED_RANGES])) + (
         f" and {more} more ranges" if more > 0 else ""

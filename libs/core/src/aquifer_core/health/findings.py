@@ -10,7 +10,7 @@ from aquifer_core.ids import TopicIdPartition
 
 
 class Severity(StrEnum):
-    """An error means that something is not served, or that records are at risk. It makes `aquifer status` fail."""
+    """How serious a finding is. An error means that something is not served or records are at risk, and makes `aquifer status` fail."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -126,5 +126,5 @@ class Finding:
 
 
 def errors_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Each once, and otherwise in order."""
+    """Removes duplicates and sorts errors before warnings, otherwise keeping the order."""
     return sorted(dict.fromkeys(findings), key=lambda finding: not finding.is_error)

@@ -14,10 +14,10 @@ _RESULT: Final = struct.Struct(">hqqq")
 
 
 class Code(IntEnum):
-    """Kafka's error codes that a coordinator gives itself, beside those of producer state."""
+    """The Kafka error codes that a coordinator returns, apart from those of the producer state checks."""
 
     EARLY = -2
-    """Not Kafka's: something must come first. Nothing is recorded; send the commit again."""
+    """Aquifer's own code: the commit has arrived too early to be decided. Nothing is recorded, so send it again."""
     NONE = 0
     UNKNOWN_TOPIC_OR_PARTITION = 3
     REQUEST_TIMED_OUT = 7
@@ -29,7 +29,7 @@ class Code(IntEnum):
 
 
 class Commit(NamedTuple):
-    """Asks for the offsets of a stored batch.
+    """A request to the coordinator to assign offsets to a batch that is stored in a WAL file.
 
     Attributes:
         has_predecessor: The producer's previous batch had no result yet. An idempotent batch must then continue the sequence.
@@ -56,7 +56,7 @@ class Result(NamedTuple):
 
 
 class EndRequest(NamedTuple):
-    """Asks for a transaction's markers. No batch of the transaction has a producer epoch below `batch_epoch`."""
+    """A request to write a transaction's markers. No batch of the transaction has a producer epoch below `batch_epoch`."""
 
     producer_id: int
     producer_epoch: int
@@ -66,7 +66,7 @@ class EndRequest(NamedTuple):
 
 
 def encode_commits(commits: Iterable[Commit]) -> bytes:
-    """The field of a request."""
+    """Packs commits into the bytes field of a `CommitBatches` request."""
     return b"".join([_COMMIT.pack(*commit) for commit in commits])
 
 
@@ -78,7 +78,7 @@ def decode_commits(data: bytes) -> list[Commit]:
 
 
 def encode_results(results: Iterable[Result]) -> bytes:
-    """The field of a response."""
+    """Packs results into the bytes field of a `CommitBatches` or `WriteMarkers` response."""
     return b"".join([_RESULT.pack(*result) for result in results])
 
 

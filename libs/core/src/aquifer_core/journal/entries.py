@@ -22,15 +22,15 @@ _FLOOR: Final = struct.Struct(">Bq")
 _OFFSET: Final = struct.Struct(">xq")
 
 BATCH_ENTRY: Final = struct.Struct(">xq4xixIhi8xqqhi14x28sIIIx")
-"""Of the placeholder: base offset, leader epoch, CRC, attributes, last offset delta, largest timestamp, producer id and epoch, and
+"""Unpacks the entry of a batch: base offset, leader epoch, CRC, attributes, last offset delta, largest timestamp, producer id and epoch, and
 base sequence. Then the coordinates: file, position, size and CRC."""
 CHECKED_FROM: Final = 1 + ATTRIBUTES_POSITION
-"""Where the bytes of a batch's entry begin that its placeholder's CRC covers."""
+"""The position in a batch's entry at which the bytes that its placeholder's CRC covers begin."""
 MARKER_BYTES: Final = _MARKER.size
 
 
 class Kind(IntEnum):
-    """Only batches and markers take offsets. A batch's payload is its placeholder, with offset and leader epoch."""
+    """The type of an entry. Only batches and markers take offsets. A batch's payload is its placeholder, with offset and leader epoch."""
 
     BATCH = 1
     MARKER = 2
@@ -49,7 +49,7 @@ _SIZES: Final[dict[int, int]] = {
 
 
 class Marker(NamedTuple):
-    """The end of a transaction in a partition. No file holds it."""
+    """A commit or abort marker in one partition. It exists only in the journal, and in no WAL file."""
 
     offset: int
     leader_epoch: int
@@ -61,7 +61,7 @@ class Marker(NamedTuple):
 
     @classmethod
     def padding(cls, offset: int, leader_epoch: int) -> "Marker":
-        """Takes a lost offset, to show a copy where a gap begins or ends."""
+        """Returns a marker that takes a lost offset, to show a broker that follows the log where a gap begins or ends."""
         return cls(offset, leader_epoch, -1, -1, -1, -1, False)
 
     @property
@@ -70,7 +70,7 @@ class Marker(NamedTuple):
         return min(self.timestamp_ms, self.producer_id) < 0
 
     def encode(self) -> bytes:
-        """The entry."""
+        """Returns the journal entry."""
         return _MARKER.pack(Kind.MARKER, *self)
 
     @classmethod
@@ -100,10 +100,10 @@ class Marker(NamedTuple):
 
 
 class Bounds(NamedTuple):
-    """What a partition's home decides. No field ever falls.
+    """A partition's leader epoch, log start and tiered prefix, which its home (the broker that tiers it) decides. No field ever falls.
 
     Attributes:
-        leader_epoch: Of the home. Later batches and markers carry it.
+        leader_epoch: The home's leader epoch. Later batches and markers carry it.
         released_offset: Records below it are tiered or deleted, so their entries may go.
         released_epoch: Leader epoch of the last of those records; -1 if it is deleted.
     """
@@ -114,7 +114,7 @@ class Bounds(NamedTuple):
     released_epoch: int = -1
 
     def encode(self) -> bytes:
-        """The entry."""
+        """Returns the journal entry."""
         return _BOUNDS.pack(Kind.BOUNDS, *self)
 
     @classmethod
@@ -124,7 +124,7 @@ class Bounds(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The result of a batch that took no offset, being refused or a duplicate. A resend gets it again."""
+    """The result of a batch that got no offset because it was refused or a duplicate. A resent commit gets the same result."""
 
     coordinates: bytes
     error_code: int
@@ -132,7 +132,7 @@ class Outcome(NamedTuple):
     log_append_time_ms: int
 
     def encode(self) -> bytes:
-        """The entry."""
+        """Returns the journal entry."""
         return _OUTCOME.pack(Kind.OUTCOME, *self)
 
     @classmethod
@@ -142,7 +142,7 @@ class Outcome(NamedTuple):
 
 
 def encode_floor(wal_epoch: int) -> bytes:
-    """The entry after which files of this WAL epoch and earlier ones are refused."""
+    """Returns the entry that raises the floor: commits from files of this WAL epoch and earlier ones are refused after it."""
     return _FLOOR.pack(Kind.FLOOR, wal_epoch)
 
 
@@ -169,7 +169,7 @@ def split_entries(data: bytes, prefix_bytes: int = 0) -> Iterator[bytes]:
 
 
 def batch_of(entry: bytes) -> RecordBatch:
-    """What a log holds for an entry that takes offsets: a placeholder or a control batch."""
+    """Returns the batch that a log holds for an entry that takes offsets: a placeholder or a control batch."""
     return RecordBatch(entry[1:]) if entry[0] == Kind.BATCH else Marker.decode(entry).batch()
 
 

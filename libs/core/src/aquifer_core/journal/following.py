@@ -1,4 +1,4 @@
-"""How a broker keeps its copy of a partition in step with the coordinator."""
+"""The messages with which a broker follows the coordinator's log of a partition."""
 
 import struct
 from collections.abc import Iterable
@@ -17,12 +17,12 @@ _NO_BOUNDS: Final = Bounds()
 
 
 class Position(NamedTuple):
-    """Where a copy stands.
+    """How far a broker has followed a partition's log.
 
     Attributes:
-        offset: Its end.
-        version: Of the last update that it applied; -1 asks for one at once.
-        bounds: What it proposes: a log start, and from the home also the epoch and the released offset.
+        offset: The end offset of the broker's log.
+        version: The version of the last update that the broker applied; -1 asks for an update at once.
+        bounds: The log start that the broker proposes. The broker that tiers the partition adds its epoch and the released offset.
     """
 
     key: LogKey
@@ -32,11 +32,11 @@ class Position(NamedTuple):
 
 
 class Update(NamedTuple):
-    """What a copy lacks.
+    """The entries and bounds that a following broker lacks.
 
     Attributes:
-        version: For the next position; -1 if more entries follow. Versions have no order.
-        entries: From the one that holds the copy's offset; none if that is released.
+        version: The version to send in the next position; -1 if more entries follow. Versions have no order.
+        entries: They begin with the one that holds the position's offset, and are empty if that offset is released.
     """
 
     key: LogKey
@@ -47,7 +47,7 @@ class Update(NamedTuple):
 
 
 def encode_positions(positions: Iterable[Position]) -> bytes:
-    """The field of a request."""
+    """Packs positions into the bytes field of a `FollowLogs` request."""
     return b"".join(
         [
             _POSITION.pack(key, offset, version, bounds is not None, *(bounds or _NO_BOUNDS))
@@ -63,13 +63,13 @@ def decode_positions(data: bytes) -> list[Position]:
             f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
         )
     return [
-        Position(fields[0], fields[1], fields[2], Bounds._make(fields[4:]) if fields[3] else None)
-        for fields in _POSITION.iter_unpack(data)
+        Position(key, offset, version, Bounds._make(bounds) if has_bounds else None)
+        for key, offset, version, has_bounds, *bounds in _POSITION.iter_unpack(data)
     ]
 
 
 def encode_updates(updates: Iterable[Update]) -> bytes:
-    """The field of a response."""
+    """Packs updates into the bytes field of a `FollowLogs` response."""
     return b"".join(
         [
             _UPDATE.pack(key, version, end_offset, len(entries), _BOUNDS.pack(*bounds)) + entries
@@ -91,5 +91,5 @@ def decode_updates(data: bytes) -> list[Update]:
 
 @lru_cache(maxsize=1 << 14)
 def _bounds(packed: bytes) -> Bounds:
-    """They seldom change."""
+    """Decodes bounds. The result is cached, because they rarely change."""
     return Bounds._make(_BOUNDS.unpack(packed))

@@ -1,4 +1,4 @@
-"""Every rebuild starts a generation of the journal (rule J7).
+"""Generations of the journal. Every rebuild starts a new one (rule J7 in docs/internals/coordinator.md).
 
 The generation is the upper part of a round's sequence. Whatever a former owner still mirrors therefore lies below the head of a
 rebuilt database, and the new generation lies above the head of every other database.
@@ -11,10 +11,10 @@ from aquifer_core.journal.rounds import Head
 _ROUND_BITS: Final = 40
 
 REBUILD_TERM: Final = 0
-"""Of the rounds that a rebuild writes. Owners' terms are above both constants."""
+"""The term of the rounds that a rebuild writes. The terms of coordinators are above this and `SEALING_TERM`."""
 
 SEALING_TERM: Final = 1
-"""Of a rebuild's last round, unless it found damage."""
+"""The term of a rebuild's last round, unless the rebuild found damage."""
 
 
 def generation_of(sequence: int) -> int:

@@ -29,11 +29,11 @@ def split_key(key: LogKey) -> tuple[KafkaUuid, int]:
 
 
 def log_name(key: LogKey) -> str:
-    """For messages."""
+    """Describes a partition for an error or log message."""
     topic_id, partition = split_key(key)
     return f"partition {partition} of the topic with id {topic_id}"
 
 
 def wal_namespace(cluster_id: str) -> str:
-    """Takes the cluster id's place in the keys of these partitions' WAL files, which have no pins and must not be scanned for any."""
+    """Returns what replaces the cluster id in the keys of coordinated WAL files, which have no pins and must not be scanned for any."""
     return f"{cluster_id}-coordinated"

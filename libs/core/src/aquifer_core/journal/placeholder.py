@@ -80,7 +80,7 @@ class Coordinates(NamedTuple):
 
 
 def is_placeholder(batch: RecordBatch) -> bool:
-    """The attribute alone does not decide: earlier releases stored it if a client set it."""
+    """Whether a batch is a placeholder. The attribute bit alone does not decide, because release 0.1.0 stored it if a client set it."""
     return (
         bool(batch.attributes & PLACEHOLDER_MASK)
         and batch.size_bytes == PLACEHOLDER_BYTES
@@ -114,26 +114,25 @@ def parse_placeholder(data: bytes) -> RecordBatch:
     """Checks that `PLACEHOLDER_BYTES` bytes are what `make_placeholder` returns, so that every log can append them.
 
     Raises:
-        InvalidRequestError: They are not.
+        InvalidRequestError: The bytes are not such a placeholder.
     """
     fields = _WHOLE.unpack(data)
-    _, length, _, magic, crc, attributes, delta, _, _, producer, epoch, sequence, count = fields[
-        :13
-    ]
-    if (length, magic, count, fields[13], fields[-1]) != (_LENGTH, MAGIC, 1, _PREFIX, _SUFFIX):
+    header, (prefix, *file, _, size_bytes, _, suffix) = fields[:13], fields[13:]
+    _, length, _, magic, crc, attributes, delta, _, _, producer, epoch, sequence, count = header
+    if (length, magic, count, prefix, suffix) != (_LENGTH, MAGIC, 1, _PREFIX, _SUFFIX):
         problem = "another layout"
     elif crc != crc32c(data[ATTRIBUTES_POSITION:]):
         problem = "a wrong checksum"
     elif attributes & _CHECKED_ATTRIBUTES != PLACEHOLDER_MASK:
         problem = f"the attributes {attributes:#x}"
-    elif delta < 0 or not BATCH_HEADER_BYTES <= fields[-3] < 2**31:
+    elif delta < 0 or not BATCH_HEADER_BYTES <= size_bytes < 2**31:
         problem = "an invalid number of records or bytes"
     elif (epoch < 0 or sequence < 0) if producer >= 0 else attributes & TRANSACTIONAL_MASK:
         problem = "an invalid producer"
-    elif min(fields[14:18]) < 0:
+    elif min(file) < 0:
         problem = "an invalid file name"
     else:
-        return RecordBatch.with_header(data, fields[:13])
+        return RecordBatch.with_header(data, header)
     raise InvalidRequestError(f"a placeholder has {problem}; no batch of the request was ordered")
 
 

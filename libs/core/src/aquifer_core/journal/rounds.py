@@ -25,7 +25,7 @@ class Round(NamedTuple):
     """An encoded round.
 
     Attributes:
-        term: Of its writer, so that equal entries of two owners make different rounds.
+        term: The lease term of the coordinator that wrote it, so that equal entries of two owners make different rounds.
         wal_epoch: No file in this or an earlier round is of a later epoch.
     """
 
@@ -37,18 +37,18 @@ class Round(NamedTuple):
 
     @classmethod
     def after(cls, previous: Head, term: int, wal_epoch: int, body: bytes) -> "Round":
-        """The next round. `body` has each entry behind the key of its log."""
+        """Builds the round that follows `previous`. In `body`, the key of its log precedes each entry."""
         sequence = previous.sequence + 1
         data = _HEADER.pack(_VERSION, sequence, term, wal_epoch, previous.hash, len(body)) + body
         return cls(Head(sequence, _hash(data)), previous.hash, term, wal_epoch, data)
 
     @property
     def previous(self) -> Head:
-        """The head that it was written onto."""
+        """The head of the journal before this round."""
         return Head(self.head.sequence - 1, self.previous_hash)
 
     def entries(self) -> Iterator[tuple[LogKey, bytes]]:
-        """Its entries in order, each with the key of its log."""
+        """Yields the round's entries in order, each with the key of its log."""
         for entry in split_entries(self.data[_HEADER.size :], KEY_BYTES):
             yield LogKey(entry[:KEY_BYTES]), entry[KEY_BYTES:]
 
@@ -57,8 +57,8 @@ def decode_rounds(data: bytes) -> Sequence[Round]:
     """The rounds in a concatenation.
 
     Raises:
-        CorruptDataError: One is incomplete.
-        PreconditionError: A later release wrote one (SCHEMA_MISMATCH).
+        CorruptDataError: A round is incomplete.
+        PreconditionError: A later release wrote a round (SCHEMA_MISMATCH).
     """
     rounds, start = [], 0
     while start < len(data):

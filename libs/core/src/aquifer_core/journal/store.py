@@ -1,4 +1,4 @@
-"""Where a journal is kept: in the database, and in its mirror in the bucket. The services' contracts list the errors."""
+"""The interfaces to a journal in the database and to its mirror in the bucket. The services' `.proto` files list the errors."""
 
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class ShardInfo:
         owner: The id of the process whose lease is running; empty if there is none.
         address: Where brokers reach the owner. Just after a release, the standby to ask; otherwise empty.
         checkpoint_sequence: The checkpoint and the mirror cover the rounds up to this one.
-        floor: As of the checkpoint.
+        floor: The newest WAL epoch whose files could get no more commits at the checkpoint.
         problem: Why the owner cannot serve the shard, or a part of it; usually empty.
     """
 
@@ -73,7 +73,7 @@ class Chunk(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checkpoint:
-    """What the rounds up to `sequence` changed since the last checkpoint. They are all mirrored."""
+    """The changes that the rounds up to `sequence` made since the last checkpoint. All of those rounds are mirrored."""
 
     sequence: int
     floor: int
@@ -86,7 +86,7 @@ class EpochUse:
     """Which WAL epochs are needed, from one snapshot of the database.
 
     Attributes:
-        floor: The lowest that a shard has checkpointed and mirrored.
+        floor: The WAL epoch up to which no file gets more commits: the lowest floor that any shard has checkpointed and mirrored.
         used: First and last epochs of the chunks that begin at or below it.
     """
 
@@ -109,31 +109,31 @@ class JournalStore(Protocol):
     async def claim(
         self, owner: str, address: str, problem: str = "", impediment: str = ""
     ) -> Shards:
-        """Renews a process's leases, and gives it the shards that have none, unless it has an impediment and another has none."""
+        """Renews a process's leases, and gives it the shards without an owner, unless it has an impediment and another process has none."""
 
     async def release(self, lease: Lease) -> None:
         """Ends a lease."""
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
-        """Adds a round if the head is `previous`. Without a round it only checks that."""
+        """Adds a round if the head is `previous`. Without a round, it only checks the head."""
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        """Marks the database as outdated if its head is before a round that it once had, and raises DATABASE_OUTDATED (J4)."""
+        """Marks the database as outdated if its head is before a round that it once had, and raises DATABASE_OUTDATED."""
 
     def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
         """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
-        """The logs that exist."""
+        """Reads the checkpointed state of the given logs, and leaves out those that do not exist."""
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
-        """For one log after the other, its first chunks that end after its offset, until a size limit is reached."""
+        """Reads, for one log after the other, the first chunks that end after its offset, until a size limit is reached."""
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         """Stores a checkpoint, and drops the rounds and chunks that it makes needless."""
 
     async def epoch_use(self) -> EpochUse | None:
-        """None while nothing may be deleted."""
+        """Returns which WAL epochs are still needed, or None while nothing may be deleted."""
 
 
 class MirrorObject(NamedTuple):

@@ -33,8 +33,7 @@ class ProducerEntry:
 
     Attributes:
         batches: The last five batches of the current epoch, oldest first, for the detection of duplicates.
-        last_offset: Of the last batch or marker; -1 for none.
-        coordinator_epoch: Of the coordinator that wrote the last marker; -1 for none.
+        coordinator_epoch: The epoch of the coordinator that wrote the last marker; -1 for none.
         txn_first_offset: First offset of the open transaction; None when there is none.
         txn_committed: The open transaction's outcome, if it came with a snapshot from remote storage.
     """

@@ -12,10 +12,10 @@ from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 
 
 class OpenAtEnd(NamedTuple):
-    """Each as the entry that hides its records in the segment. Those that commit are left out.
+    """The transactions that are open at a segment's end and not known to commit, as index entries that hide their records.
 
     Attributes:
-        undecided: Their snapshot has no outcomes, like those of Apache Kafka.
+        undecided: The snapshot has no outcome for them. Apache Kafka's snapshots never have any.
     """
 
     aborted: tuple[AbortedTransaction, ...] = ()
@@ -26,7 +26,7 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
     """Reads the producer snapshot of the segment with this last offset.
 
     Raises:
-        CorruptIndexError: It is corrupt.
+        CorruptIndexError: The snapshot is corrupt.
     """
     found = defaultdict(list)
     for producer in decode_producers(snapshot):

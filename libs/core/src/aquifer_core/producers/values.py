@@ -1,4 +1,4 @@
-"""What producer state is told of an append."""
+"""The description of an append that producer state needs."""
 
 from enum import IntEnum
 from typing import NamedTuple

@@ -37,9 +37,8 @@ def first_difference(
     borders = sorted(start for start in starts if first_offset < start <= last_offset)
     epochs, others = LeaderEpochCache(one), LeaderEpochCache(other)
     for offset in (first_offset, *borders):
-        if offset <= last_offset and epochs.epoch_for_offset(offset) != others.epoch_for_offset(
-            offset
-        ):
+        differs = epochs.epoch_for_offset(offset) != others.epoch_for_offset(offset)
+        if differs and offset <= last_offset:
             return offset
     return None
 

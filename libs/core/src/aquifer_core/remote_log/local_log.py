@@ -74,8 +74,8 @@ class LogDescription:
         segments: rolled ones, oldest first.
         local_only_bytes: bytes above `highest_remote_offset`, the active segment included.
         retention_preview: None unless the query asked for it.
-        active_segment: None if it is empty, the query asked for no segments, or the broker is of an earlier release.
-        released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from an earlier release.
+        active_segment: None if it is empty, the query asked for no segments, or the broker is older than 0.3.0.
+        released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from a broker before 0.4.0.
     """
 
     topic_id_partition: TopicIdPartition

@@ -3,7 +3,7 @@
 from typing import Final
 
 ANOTHER_PLUGIN: Final = "copied by another plugin"
-"""Aquifer has no objects of it. The Kafka plugin writes the same text."""
+"""Marks a segment of which Aquifer has no objects. The Kafka plugin writes the same text."""
 IMPORTED: Final = "imported from the metadata topic, and found in the store"
 IMPORTED_UNCHECKED: Final = "imported from the metadata topic"
-"""Either plugin may have written it."""
+"""Marks a segment that either plugin may have written."""

@@ -29,7 +29,7 @@ def check_inputs(
     input_ids: Collection[KafkaUuid],
     overlapping: Sequence[RemoteLogSegmentMetadata],
 ) -> None:
-    """Returns if an output may replace these inputs, given all finished segments that share an offset with it.
+    """Checks that an output may replace these inputs, given all finished segments that share an offset with it.
 
     Raises:
         ConcurrentUpdateError: The inputs are not exactly those segments.
@@ -55,7 +55,7 @@ def check_inputs(
 
 
 def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[KafkaUuid]:
-    """Which of a partition's stored segments later generations have replaced. The others have all their offsets.
+    """Returns the ids of the stored segments that later generations have replaced. The remaining segments hold all their offsets.
 
     It does not matter which outputs were committed. Each had the bounds of the current segments when it got its generation,
     and could be committed only while that was the newest. So the newest wins, and whatever it touches is dropped whole.

@@ -19,6 +19,7 @@ from aquifer_core.state import RemoteLogSegmentState
 
 __all__ = ["plan_retention"]
 
+_State = RemoteLogSegmentState
 _Segments = list[RemoteLogSegmentMetadata]
 
 
@@ -51,11 +52,7 @@ def plan_retention(
     touchable = _before_copies_in_progress(ordered, policy)
     decision = _Decision(ordered, lineage, policy, now_ms)
     expired = decision.expired(
-        [
-            segment
-            for segment in touchable
-            if _is(segment, RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
-        ]
+        [segment for segment in touchable if segment.state is _State.COPY_SEGMENT_FINISHED]
     )
     candidates = [
         *expired,
@@ -88,7 +85,7 @@ class _Decision:
         self._valid = {
             segment.segment_id
             for segment in ordered
-            if _is(segment, RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+            if segment.state is _State.COPY_SEGMENT_FINISHED
             and is_segment_within_leader_epochs(
                 segment_leader_epochs=segment.segment_leader_epochs,
                 end_offset=segment.end_offset,
@@ -193,10 +190,6 @@ def _deletion_order(segment: RemoteLogSegmentMetadata) -> tuple[int, int, bytes]
     return segment.start_offset, segment.end_offset, segment.segment_id.id.raw
 
 
-def _is(segment: RemoteLogSegmentMetadata, state: RemoteLogSegmentState) -> bool:
-    return segment.state is state
-
-
 def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _Segments:
     stop = next(
         (
@@ -210,12 +203,8 @@ def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _
 
 
 def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
-    """Each deletion attempt updates the segment's event time."""
-    deleting = [
-        segment
-        for segment in segments
-        if _is(segment, RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
-    ]
+    """Selects the unfinished deletions, least recently attempted first. Each attempt updates the segment's event time."""
+    deleting = [segment for segment in segments if segment.state is _State.DELETE_SEGMENT_STARTED]
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.DELETE_UNFINISHED)
         for segment in sorted(deleting, key=lambda segment: segment.event_timestamp_ms)
@@ -234,7 +223,7 @@ def _before_lineage(
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.NOT_IN_LINEAGE)
         for segment in segments
-        if _is(segment, RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+        if segment.state is _State.COPY_SEGMENT_FINISHED
         and segment.segment_id not in chosen
         and max(segment.segment_leader_epochs) < earliest
         and segment.end_offset < policy.log_end_offset
@@ -247,6 +236,6 @@ def _abandoned(
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.COPY_ABANDONED)
         for segment in segments
-        if _is(segment, RemoteLogSegmentState.COPY_SEGMENT_STARTED)
+        if segment.state is _State.COPY_SEGMENT_STARTED
         and now_ms - segment.event_timestamp_ms > policy.copy_abandoned_after_ms
     ]

@@ -112,7 +112,7 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
 def refuse_late_deletion(
     update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
 ) -> None:
-    """For a partition that is not being deleted: protects new copies from a delayed run of an earlier deletion.
+    """Protects new copies from a delayed run of an earlier partition deletion. Call it only if the partition is not being deleted.
 
     Raises:
         PreconditionError: the update deletes the segment because its partition is deleted (INVALID_PARTITION_TRANSITION).

@@ -1,4 +1,4 @@
-"""A wall clock with a second opinion, so that one wrong clock deletes nothing."""
+"""A wall clock that is checked against a reference, so that one wrong clock deletes nothing."""
 
 from typing import Final
 
@@ -22,7 +22,7 @@ class CheckedClock:
         self._reference: tuple[int, float, float] | None = None
 
     def compare(self, reference_ms: int, *, asked_s: float) -> None:
-        """Takes a reference time that was requested at the monotonic time `asked_s` and has just arrived."""
+        """Records a reference time that was requested at the monotonic time `asked_s` and has just arrived."""
         self._reference = (reference_ms, asked_s, self._own.monotonic_s())
         self._is_compared = True
 
@@ -44,11 +44,9 @@ class CheckedClock:
         return min(self._read()) if self._is_compared else 0
 
     def monotonic_s(self) -> float:
-        """Monotonic time in seconds."""
         return self._own.monotonic_s()
 
     async def sleep(self, seconds: float) -> None:
-        """Waits."""
         await self._own.sleep(seconds)
 
     def _read(self) -> tuple[int, int]:

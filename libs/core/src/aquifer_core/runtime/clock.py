@@ -8,13 +8,10 @@ class SystemClock:
     """The machine's clocks; implements `aquifer_core.ports.Clock`."""
 
     def now_ms(self) -> int:
-        """Milliseconds since the Unix epoch."""
         return time.time_ns() // 1_000_000
 
     def monotonic_s(self) -> float:
-        """Monotonic time in seconds."""
         return time.monotonic()
 
     async def sleep(self, seconds: float) -> None:
-        """Waits."""
         await asyncio.sleep(seconds)

@@ -17,9 +17,9 @@ A = TypeVar("A")
 
 _LEAD: Final = object()
 
-_MOST_PATIENCE: Final = 16
+_MAX_IDLE_ITERATIONS: Final = 16
 """Event loop iterations to wait without a new request; gRPC needs a few per received call."""
-_MOST_TURNS: Final = 128
+_MAX_ITERATIONS: Final = 128
 
 _Turn: TypeAlias = "asyncio.Future[Any]"
 
@@ -38,26 +38,26 @@ class RequestBatcher(Generic[Q, A]):
         most_together: int,
         is_of_one: Callable[[Exception], bool],
     ) -> None:
-        """Initialize.
+        """Configures the batcher.
 
         Args:
             ask: returns the results of a batch, in order; idempotent.
-            most_at_once: requests in progress at the same time, at least 1.
+            most_at_once: maximum number of batches in progress at the same time, at least 1.
             most_together: maximum batch size, at least 1.
             is_of_one: whether an error may be caused by a single request. If so, the batch is bisected to
                 isolate it; any other error fails the whole batch.
         """
         self._ask = ask
-        self._most_at_once = most_at_once
-        self._most_together = most_together
-        self._is_of_one = is_of_one
+        self._max_calls = most_at_once
+        self._max_batch_size = most_together
+        self._may_be_of_one_request = is_of_one
         self._leaders = 0
         self._recent_batch_size = 0
         self._waiting: deque[tuple[Q, _Turn]] = deque()
 
     async def answer(self, question: Q) -> A:
         """Submit a request and return its result, or raise its error."""
-        if self._leaders < self._most_at_once:
+        if self._leaders < self._max_calls:
             self._leaders += 1
         else:
             answered: Any = await self._turn(question)
@@ -81,7 +81,7 @@ class RequestBatcher(Generic[Q, A]):
             raise
 
     async def _lead(self, question: Q) -> A:
-        await self._let_others_come()
+        await self._wait_for_more()
         group = self._group()
         self._recent_batch_size = max(len(group), self._recent_batch_size // 2)
         if not group:
@@ -90,32 +90,32 @@ class RequestBatcher(Generic[Q, A]):
         try:
             await self._settle([(question, own), *group])
         except BaseException:
-            self._waiting.extendleft(one for one in reversed(group) if not one[1].done())
+            self._waiting.extendleft(entry for entry in reversed(group) if not entry[1].done())
             if own.done():
                 own.exception()  # avoids asyncio's "never retrieved" warning
             raise
         return own.result()  # type: ignore[no-any-return]
 
-    async def _let_others_come(self) -> None:
+    async def _wait_for_more(self) -> None:
         """Wait for more requests: longer after large batches, one iteration after a lone request."""
-        patience = most = 1 + min(self._recent_batch_size, _MOST_PATIENCE)
-        for _ in range(_MOST_TURNS):
+        idle_left = max_idle = 1 + min(self._recent_batch_size, _MAX_IDLE_ITERATIONS)
+        for _ in range(_MAX_ITERATIONS):
             waiting = len(self._waiting)
             await asyncio.sleep(0)
             if len(self._waiting) > waiting:
-                patience = most
+                idle_left = max_idle
             else:
-                patience -= 1
-            if not patience or len(self._waiting) >= self._most_together - 1:
+                idle_left -= 1
+            if not idle_left or len(self._waiting) >= self._max_batch_size - 1:
                 return
 
     def _group(self) -> list[tuple[Q, _Turn]]:
         """Take waiting requests in FIFO order, skipping cancelled ones."""
         group: list[tuple[Q, _Turn]] = []
-        while self._waiting and len(group) < self._most_together - 1:
-            one = self._waiting.popleft()
-            if not one[1].done():
-                group.append(one)
+        while self._waiting and len(group) < self._max_batch_size - 1:
+            question, turn = self._waiting.popleft()
+            if not turn.done():
+                group.append((question, turn))
         return group
 
     async def _settle(self, group: Sequence[tuple[Q, _Turn]]) -> None:
@@ -123,7 +123,7 @@ class RequestBatcher(Generic[Q, A]):
         try:
             answers = await self._ask([question for question, _ in group])
         except Exception as error:
-            if len(group) > 1 and self._is_of_one(error):
+            if len(group) > 1 and self._may_be_of_one_request(error):
                 middle = len(group) // 2
                 await self._settle(group[:middle])
                 await self._settle(group[middle:])

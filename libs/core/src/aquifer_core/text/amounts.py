@@ -6,7 +6,7 @@ _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def as_bytes(value: int | None) -> str:
-    """`12.3 MiB`."""
+    """Formats a size, such as `12.3 MiB`."""
     if value is None:
         return "-"
     amount, unit = float(value), 0
@@ -16,7 +16,7 @@ def as_bytes(value: int | None) -> str:
 
 
 def as_duration(value_ms: int | None) -> str:
-    """`850ms`, `12.5s`, `3m20s`, `5h10m`, `2d3h`."""
+    """Formats a duration, such as `850ms`, `12.5s`, `3m20s`, `5h10m` or `2d3h`."""
     if value_ms is None:
         return "-"
     if value_ms < 1000:

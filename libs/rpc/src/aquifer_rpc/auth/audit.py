@@ -22,7 +22,7 @@ logger = structlog.wrap_logger(
 
 _BURST_S: Final = 100
 _EVENT_CHARACTERS: Final = 512
-"""A longer event counts as several."""
+"""The rate limit counts an event once more for each this many characters."""
 _REPORT_INTERVAL_S: Final = 10.0
 _MAX_BUDGETS: Final = 2048
 _RECENT_EVENTS: Final = 4096
@@ -87,7 +87,7 @@ async def reporting_suppressed(owner: str) -> AsyncIterator[None]:
 
 @lru_cache(_RECENT_EVENTS)
 def _occurrences(_fingerprint: int) -> Iterator[int]:
-    """Counts from 0, and starts again for an event that is no longer recent."""
+    """Returns an event's counter. It counts from 0, and starts again for an event that is no longer recent."""
     return itertools.count()
 
 

@@ -112,17 +112,17 @@ class CallAccess:
 
     @property
     def is_viewer(self) -> bool:
-        """Whether the caller may only look."""
+        """Whether the caller has the read-only role `viewer`."""
         return self._principal is not None and self._principal.role is Role.VIEWER
 
     @property
-    def is_replica(self) -> bool:
+    def is_read_replica(self) -> bool:
         """Whether the caller's credential is that of a read replica."""
         return self._principal is not None and self._principal.role is Role.REPLICA
 
     @property
     def is_broker(self) -> bool:
-        """Whether the caller has that role."""
+        """Whether the caller has the role `broker`."""
         return self._principal is not None and self._principal.role is Role.BROKER
 
     def visible(self, response: Any) -> Any:
@@ -136,7 +136,7 @@ class CallAccess:
         """Audits the outcome of a call that was served."""
         if self.rule.audited and not self._refused:
             target = describe_target(self.request) if isinstance(self.request, Message) else {}
-            for fields in [{"changes": some} for some in per_event(self.changes)] or [{}]:
+            for fields in [{"changes": changes} for changes in per_event(self.changes)] or [{}]:
                 self._audit(allowed=True, code=code, target=target, **fields)
 
     def _authenticate(self, identities: Identities) -> Principal:

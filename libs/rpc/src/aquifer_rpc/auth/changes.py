@@ -1,4 +1,4 @@
-"""The `changes` of audit events, and those that each RPC makes to topics, configs or access."""
+"""Describes, for audit events, the changes that RPCs make to topics, configs or access."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -16,11 +16,11 @@ Change = dict[str, Any]
 UNCONFIRMED: Final = {"unconfirmed": True}
 """Marks a change whose request ended without an answer, so that it may have been made."""
 _EVENT_CHARACTERS: Final = 100_000
-"""Well below the size at which the log cuts a list."""
+"""The size at which changes are split among events, well below that at which the log cuts a list."""
 
 
 def config_entry(key: str, value: str | None, operation: str = "SET") -> Change:
-    """Has the value only for a known topic config, because any other may be a secret."""
+    """Describes the change of a config. It includes the value only for a known topic config, because any other may be a secret."""
     entry = {"key": shortened(key), "operation": operation}
     definition = TOPIC_DEFINITIONS.get(key)
     if value is not None and definition is not None and not definition.sensitive:
@@ -102,7 +102,7 @@ def _enum_name(message: Any, field: str) -> str:
 
 
 def _changed_partitions(requested: Iterable[Any], response: Any) -> Iterable[Any]:
-    """A response without results means that all succeeded."""
+    """Selects the requested partitions that changed. A response without results means that all did."""
     if not response.results:
         return requested
     return (asked for asked, result in _succeeded(requested, response) if result.changed)

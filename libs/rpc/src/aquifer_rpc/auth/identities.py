@@ -54,20 +54,24 @@ class Identities:
         Raises:
             InvalidConfigurationError: it is unreadable or has an invalid line.
         """
-        found: dict[str | re.Pattern[str], Principal] = {}
+        principals: dict[str | re.Pattern[str], Principal] = {}
         for number, line in read_lines(path).items():
             try:
                 credential, principal = _parse(line)
             except ValueError as error:
                 raise InvalidConfigurationError(f"{path}: line {number}: {error}") from None
-            if found.setdefault(credential, principal) != principal:
+            if principals.setdefault(credential, principal) != principal:
                 raise InvalidConfigurationError(
                     f"{path}: line {number}: an earlier line gives this credential another name or role; keep one"
                 )
         return cls(
-            tokens={key: identity for key, identity in found.items() if isinstance(key, str)},
+            tokens={
+                key: principal for key, principal in principals.items() if isinstance(key, str)
+            },
             certificates=tuple(
-                (key, identity) for key, identity in found.items() if not isinstance(key, str)
+                (key, principal)
+                for key, principal in principals.items()
+                if not isinstance(key, str)
             ),
         )
 
@@ -75,11 +79,11 @@ class Identities:
         return len(self.tokens) + len(self.certificates)
 
     def by_token(self, token: str) -> Principal | None:
-        """Looks up the digest, so the time taken reveals nothing about a token."""
+        """Returns a token's principal, or None. It looks up the digest, so the time taken reveals nothing about a token."""
         return self.tokens.get(token_digest(token)) if TOKEN.fullmatch(token) else None
 
     def by_certificate(self, names: Collection[str]) -> Principal | None:
-        """The first line that matches one of a verified certificate's names."""
+        """Returns the principal of the first line that matches one of a verified certificate's names."""
         for pattern, principal in self.certificates:
             if any(map(pattern.fullmatch, names)):
                 return principal

@@ -86,5 +86,5 @@ class TokenFile:
 
 @lru_cache(64)
 def shared_token_file(path: Path, interval_s: float) -> TokenFile:
-    """One reader per process, so that a channel opened during a rewrite gets the previous token."""
+    """Returns the process's one reader of a file, so that a channel opened during a rewrite gets the previous token."""
     return TokenFile(path, interval_s)

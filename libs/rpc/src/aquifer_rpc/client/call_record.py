@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from types import TracebackType
 from typing import Final, Self
 
 from aquifer_core.errors import AquiferError
@@ -46,12 +45,7 @@ class CallRecord:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _type: object, exc: BaseException | None, _traceback: object) -> None:
         code = _code(exc)
         _DURATION.record(
             time.perf_counter() - self._started_s,
@@ -71,7 +65,7 @@ class CallRecord:
         self._span.set_attribute(semconv.ENDPOINT.key, target)
 
     def awaiting_start(self, error: AquiferError) -> None:
-        """The service has yet to start. That is no failure of a routine call, which will be repeated."""
+        """Notes that the service has yet to start. That is no failure of a routine call, which will be repeated."""
         if is_routine(self._span):
             self._expected = error
 

@@ -184,7 +184,8 @@ class Method:
                     attempts.succeeded(endpoint)
                     return
                 finally:
-                    _cancel(call)
+                    if call is not None:
+                        call.cancel()
 
     async def upload(
         self, requests: AsyncIterable[Any], deadline_s: float | None, affinity: bytes | None
@@ -208,7 +209,8 @@ class Method:
                     attempts.succeeded(endpoint)
                     return answer
                 finally:
-                    _cancel(call)
+                    if call is not None:
+                        call.cancel()
 
     def _attempts(
         self,
@@ -242,9 +244,3 @@ def _ours(method: Any) -> Method:
     if not isinstance(method, Method):
         raise TypeError("the stub was not created on an aquifer_rpc Channel")
     return method
-
-
-def _cancel(call: Any | None) -> None:
-    """Cancels a call that is still in progress."""
-    if call is not None:
-        call.cancel()

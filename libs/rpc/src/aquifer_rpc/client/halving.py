@@ -15,7 +15,7 @@ _Answer = TypeVar("_Answer")
 async def in_halves_if_too_large(
     ask: Callable[[Sequence[_Query]], Awaitable[list[_Answer]]], queries: Sequence[_Query]
 ) -> list[_Answer]:
-    """One answer per query, in order. `ask` must change nothing, because it may be repeated."""
+    """Returns one answer per query in order, halving the queries while a response is too large. `ask` must change nothing, as it is repeated."""
     try:
         return await ask(queries)
     except AquiferError as error:

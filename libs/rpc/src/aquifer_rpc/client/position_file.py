@@ -13,7 +13,7 @@ _LINE_BYTES: Final = 62
 
 
 def read_position(directory: Path) -> DatabasePosition | None:
-    """None if the file is missing, unreadable or corrupt. Blocks."""
+    """Reads a directory's position, or returns None if the file is missing, unreadable or corrupt. Blocks."""
     try:
         with (directory / POSITION_FILE).open("rb") as file:
             line = file.read(_LINE_BYTES)

@@ -6,7 +6,7 @@ from typing import Any
 
 import grpc.aio
 
-from aquifer_rpc.errors import is_made_up
+from aquifer_rpc.errors import is_synthetic
 
 
 class Sender:
@@ -17,7 +17,6 @@ class Sender:
     """
 
     def __init__(self, call: Any) -> None:
-        """Does not start sending."""
         self.connected = False
         """Whether a peer is connected; no message is read before that."""
         self._error: grpc.aio.AioRpcError | None = None
@@ -66,15 +65,15 @@ class Sender:
 
     def instead_of(self, error: BaseException) -> BaseException:
         """Replace a generic send failure with the peer's status; return other errors unchanged."""
-        made_up = isinstance(error, grpc.aio.AioRpcError) and is_made_up(
+        synthetic = isinstance(error, grpc.aio.AioRpcError) and is_synthetic(
             error.code(), error.details() or ""
         )
-        return self._error if made_up and self._error is not None else error
+        return self._error if synthetic and self._error is not None else error
 
     def _ended(self, call: Any) -> None:
         """Captures the status when grpc.aio sets it, before it can be overwritten."""
         error = _at_once(_error_of(call))
-        if error is not None and not is_made_up(error.code(), error.details() or ""):
+        if error is not None and not is_synthetic(error.code(), error.details() or ""):
             self._error = error
         if self._sending is not None and not self._sending.expired():
             self._sending.reschedule(asyncio.get_running_loop().time())

@@ -1,8 +1,8 @@
-"""Remembers how far the metadata database has come, and presents that with every request."""
+"""Remembers the newest position of the metadata database and sends it with every request, so that lost commits are noticed."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, AsyncExitStack, suppress
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Final, Self
@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.database_position import POSITION_HEADER, Dat
 from aquifer_core.errors import AquiferError, ErrorReason
 
 from aquifer_rpc.client.position_file import flush_position, read_position, write_position
+from aquifer_rpc.context_variables import set_within
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)
@@ -39,12 +40,12 @@ class DatabaseWitness:
         only_beside: str = ".",
         on_refused: Callable[[AquiferError], None] = lambda _error: None,
     ) -> None:
-        """Initialize.
+        """Configures the witness without reading its files.
 
         Args:
-            directories: Each gets a copy.
+            directories: The position is stored in each of them.
             only_beside: A directory without this file is skipped, because it may be an empty mount point.
-            on_refused: Called whenever the service reports that its database went back.
+            on_refused: Called whenever the service reports that its database has lost commits.
         """
         self.position: DatabasePosition | None = None
         self._directories = directories
@@ -69,21 +70,16 @@ class DatabaseWitness:
     async def __aexit__(self, *exc: object) -> None:
         await self._running.aclose()
 
-    @contextmanager
-    def for_plugins(self) -> Iterator[None]:
+    def for_plugins(self) -> AbstractContextManager[None]:
         """Gives this witness to the channels of plugins configured in the block; their properties hold only text."""
-        token = PLUGIN_WITNESS.set(self)
-        try:
-            yield
-        finally:
-            PLUGIN_WITNESS.reset(token)
+        return set_within(PLUGIN_WITNESS, self)
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """What to add to a request."""
+        """Returns the headers for a request."""
         return () if self.position is None else ((POSITION_HEADER, str(self.position)),)
 
     async def observe(self, text: str) -> None:
-        """Takes the position of a response. Older services send none."""
+        """Records the position in a response, and waits briefly until it is written. Services before 0.3.0 send none."""
         position = DatabasePosition.parse(text)
         if position is None:
             return
@@ -96,7 +92,7 @@ class DatabaseWitness:
             self._is_stalled = not writing.done()
 
     def failed(self, error: AquiferError) -> None:
-        """Takes the error of a call."""
+        """Calls `on_refused` if a call failed because the database is outdated."""
         if error.reason is ErrorReason.DATABASE_OUTDATED:
             self._on_refused(error)
 

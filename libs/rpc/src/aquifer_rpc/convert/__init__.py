@@ -1,6 +1,6 @@
 """Domain values <-> protobuf messages, in symmetrical pairs `x_to_pb` and `x_from_pb`.
 
-`from_pb` raises `InvalidRequestError` for a missing message or an unspecified or unknown enum.
+Every `x_from_pb` raises `InvalidRequestError` for a missing or malformed field, or an unspecified or unknown enum.
 Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
 """
 

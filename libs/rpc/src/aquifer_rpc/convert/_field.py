@@ -27,11 +27,6 @@ def required(parent: Message, name: str, value: M, path: str = "") -> M:
 
 
 def shifted_from_pb(enum: type[E], number: int, field: str) -> E:
-    """The member for a number on the wire, which is Kafka's plus one.
-
-    Raises:
-        InvalidRequestError: unspecified or unknown; names the field.
-    """
     if number == 0:
         raise missing(field)
     try:

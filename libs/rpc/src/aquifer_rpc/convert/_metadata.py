@@ -1,4 +1,4 @@
-"""Partition deletion, retention, changes and history of the metadata service."""
+"""Converts partition deletions, retention plans, changes and segment history to and from protobuf."""
 
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
@@ -31,7 +31,6 @@ _REASON_PREFIX = "RETENTION_REASON_"
 def partition_delete_to_pb(
     metadata: RemotePartitionDeleteMetadata,
 ) -> pb.PutRemotePartitionDeleteMetadataRequest:
-    """A step of a partition's deletion to its message."""
     return pb.PutRemotePartitionDeleteMetadataRequest(
         topic_id_partition=tip_to_pb(metadata.topic_id_partition),
         state=partition_delete_state_to_pb(metadata.state),
@@ -43,11 +42,6 @@ def partition_delete_to_pb(
 def partition_delete_from_pb(
     message: pb.PutRemotePartitionDeleteMetadataRequest | pb.PartitionDeletion,
 ) -> RemotePartitionDeleteMetadata:
-    """A step of a partition's deletion from its message.
-
-    Raises:
-        InvalidRequestError: a field is missing or malformed.
-    """
     tip = required(message, "topic_id_partition", message.topic_id_partition)
     return RemotePartitionDeleteMetadata(
         topic_id_partition=tip_from_pb(tip),
@@ -58,7 +52,6 @@ def partition_delete_from_pb(
 
 
 def partition_deletion_to_pb(deletion: RemotePartitionDeleteMetadata) -> pb.PartitionDeletion:
-    """A deletion of a listing to its message."""
     return pb.PartitionDeletion(
         topic_id_partition=tip_to_pb(deletion.topic_id_partition),
         state=partition_delete_state_to_pb(deletion.state),
@@ -68,7 +61,6 @@ def partition_deletion_to_pb(deletion: RemotePartitionDeleteMetadata) -> pb.Part
 
 
 def retention_policy_to_pb(policy: RetentionPolicy) -> pb.RetentionPolicy:
-    """A retention policy to its message."""
     return pb.RetentionPolicy(
         retention_ms=policy.retention_ms,
         retention_bytes=policy.retention_bytes,
@@ -81,11 +73,6 @@ def retention_policy_to_pb(policy: RetentionPolicy) -> pb.RetentionPolicy:
 
 
 def retention_policy_from_pb(message: pb.RetentionPolicy, field: str = "policy") -> RetentionPolicy:
-    """A retention policy from its message.
-
-    Raises:
-        InvalidRequestError: a segment id is malformed.
-    """
     return RetentionPolicy(
         retention_ms=message.retention_ms,
         retention_bytes=message.retention_bytes,
@@ -100,16 +87,10 @@ def retention_policy_from_pb(message: pb.RetentionPolicy, field: str = "policy")
 
 
 def retention_reason_to_pb(reason: RetentionReason) -> pb.RetentionReason.ValueType:
-    """A reason of expiration to its enum."""
     return pb.RetentionReason.Value(_REASON_PREFIX + reason.value)
 
 
 def retention_reason_from_pb(number: int, field: str = "reason") -> RetentionReason:
-    """A reason of expiration from its enum.
-
-    Raises:
-        InvalidRequestError: unspecified or unknown.
-    """
     if number == pb.RETENTION_REASON_UNSPECIFIED:
         raise missing(field)
     if number not in pb.RetentionReason.values():
@@ -121,7 +102,6 @@ def retention_reason_from_pb(number: int, field: str = "reason") -> RetentionRea
 
 
 def retention_plan_to_pb(plan: RetentionPlan) -> pb.ListRetentionCandidatesResponse:
-    """A retention decision to its message."""
     return pb.ListRetentionCandidatesResponse(
         candidates=[
             pb.RetentionCandidate(
@@ -136,11 +116,6 @@ def retention_plan_to_pb(plan: RetentionPlan) -> pb.ListRetentionCandidatesRespo
 
 
 def retention_plan_from_pb(message: pb.ListRetentionCandidatesResponse) -> RetentionPlan:
-    """A retention decision from its message.
-
-    Raises:
-        InvalidRequestError: a candidate is malformed.
-    """
     moves = message.HasField("new_log_start_offset")
     return RetentionPlan(
         candidates=tuple(
@@ -156,7 +131,6 @@ def retention_plan_from_pb(message: pb.ListRetentionCandidatesResponse) -> Reten
 
 
 def partition_change_to_pb(change: PartitionChange) -> pb.WatchPartitionResponse:
-    """A change of a partition to its message."""
     segment, state = change.segment, change.delete_state
     return pb.WatchPartitionResponse(
         version=change.version,
@@ -167,11 +141,6 @@ def partition_change_to_pb(change: PartitionChange) -> pb.WatchPartitionResponse
 
 
 def partition_change_from_pb(message: pb.WatchPartitionResponse) -> PartitionChange:
-    """A change of a partition from its message.
-
-    Raises:
-        InvalidRequestError: the segment or the state is malformed.
-    """
     return PartitionChange(
         version=message.version,
         segment=(
@@ -209,11 +178,6 @@ def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
 
 
 def segment_event_from_pb(message: pb.SegmentEvent, segment_id: RemoteLogSegmentId) -> SegmentEvent:
-    """Builds a history event from its message and the requested segment id.
-
-    Raises:
-        InvalidRequestError: a state is unknown.
-    """
     return SegmentEvent(
         sequence=message.sequence,
         segment_id=segment_id,

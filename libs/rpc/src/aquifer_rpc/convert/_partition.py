@@ -11,11 +11,6 @@ from aquifer_rpc.convert._field import missing
 
 
 def uuid_from_pb(text: str, field: str = "id") -> KafkaUuid:
-    """A uuid from its 22-character text.
-
-    Raises:
-        InvalidRequestError: absent or malformed; names the field.
-    """
     if not text:
         raise missing(field)
     try:
@@ -25,18 +20,12 @@ def uuid_from_pb(text: str, field: str = "id") -> KafkaUuid:
 
 
 def tip_to_pb(tip: TopicIdPartition) -> pb.TopicIdPartition:
-    """A partition to its message."""
     return pb.TopicIdPartition(topic_id=str(tip.topic_id), topic=tip.topic, partition=tip.partition)
 
 
 def tip_from_pb(
     message: pb.TopicIdPartition, field: str = "topic_id_partition"
 ) -> TopicIdPartition:
-    """A partition from its message.
-
-    Raises:
-        InvalidRequestError: the topic id is missing or malformed, or the partition is negative.
-    """
     return TopicIdPartition(
         uuid_from_pb(message.topic_id, f"{field}.topic_id"), message.topic, message.partition
     )
@@ -56,16 +45,11 @@ def lineage_from_pb(entries: Iterable[pb.LeaderEpochEntry]) -> dict[int, int]:
 
 
 def isolation_to_pb(level: IsolationLevel) -> pb.IsolationLevel.ValueType:
-    """An isolation level to its enum."""
     return pb.IsolationLevel.ValueType(level + 1)
 
 
 def isolation_from_pb(number: int, field: str = "isolation_level") -> IsolationLevel:
-    """An isolation level from its enum; unspecified is READ_UNCOMMITTED.
-
-    Raises:
-        InvalidRequestError: unknown value.
-    """
+    """An isolation level from its enum; unspecified is READ_UNCOMMITTED."""
     if number > len(IsolationLevel):
         raise InvalidRequestError(
             f"{field} has the unknown value {number}", metadata={"field": field}

@@ -18,51 +18,32 @@ from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb, uuid_from_pb
 
 
 def segment_state_to_pb(state: RemoteLogSegmentState) -> pb.RemoteLogSegmentState.ValueType:
-    """A segment state to its enum."""
     return pb.RemoteLogSegmentState.ValueType(state + 1)
 
 
 def segment_state_from_pb(number: int, field: str = "state") -> RemoteLogSegmentState:
-    """A segment state from its enum.
-
-    Raises:
-        InvalidRequestError: unspecified or unknown.
-    """
     return shifted_from_pb(RemoteLogSegmentState, number, field)
 
 
 def partition_delete_state_to_pb(
     state: RemotePartitionDeleteState,
 ) -> pb.RemotePartitionDeleteState.ValueType:
-    """A partition delete state to its enum."""
     return pb.RemotePartitionDeleteState.ValueType(state + 1)
 
 
 def partition_delete_state_from_pb(number: int, field: str = "state") -> RemotePartitionDeleteState:
-    """A partition delete state from its enum.
-
-    Raises:
-        InvalidRequestError: unspecified or unknown.
-    """
     return shifted_from_pb(RemotePartitionDeleteState, number, field)
 
 
 def index_type_to_pb(index_type: IndexType) -> pb.IndexType.ValueType:
-    """An index type to its enum."""
     return pb.IndexType.ValueType(index_type + 1)
 
 
 def index_type_from_pb(number: int, field: str = "index_type") -> IndexType:
-    """An index type from its enum.
-
-    Raises:
-        InvalidRequestError: unspecified or unknown.
-    """
     return shifted_from_pb(IndexType, number, field)
 
 
 def segment_id_to_pb(segment_id: RemoteLogSegmentId) -> pb.RemoteLogSegmentId:
-    """A segment id to its message."""
     return pb.RemoteLogSegmentId(
         topic_id_partition=tip_to_pb(segment_id.topic_id_partition), id=str(segment_id.id)
     )
@@ -71,11 +52,6 @@ def segment_id_to_pb(segment_id: RemoteLogSegmentId) -> pb.RemoteLogSegmentId:
 def segment_id_from_pb(
     message: pb.RemoteLogSegmentId, field: str = "segment_id"
 ) -> RemoteLogSegmentId:
-    """A segment id from its message.
-
-    Raises:
-        InvalidRequestError: no partition, or a malformed id.
-    """
     tip = required(message, "topic_id_partition", message.topic_id_partition, field)
     return RemoteLogSegmentId(
         tip_from_pb(tip, f"{field}.topic_id_partition"), uuid_from_pb(message.id, f"{field}.id")
@@ -83,7 +59,6 @@ def segment_id_from_pb(
 
 
 def segment_metadata_to_pb(metadata: RemoteLogSegmentMetadata) -> pb.RemoteLogSegmentMetadata:
-    """Segment metadata to its message."""
     rewrite = metadata.rewrite
     return pb.RemoteLogSegmentMetadata(
         segment_id=segment_id_to_pb(metadata.segment_id),
@@ -136,7 +111,6 @@ def _rewrite_from_pb(message: pb.SegmentRewrite) -> SegmentRewrite:
 def segment_update_to_pb(
     update: RemoteLogSegmentMetadataUpdate,
 ) -> pb.RemoteLogSegmentMetadataUpdate:
-    """A state change of a segment to its message."""
     return pb.RemoteLogSegmentMetadataUpdate(
         segment_id=segment_id_to_pb(update.segment_id),
         event_timestamp_ms=update.event_timestamp_ms,
@@ -150,11 +124,6 @@ def segment_update_to_pb(
 def segment_update_from_pb(
     message: pb.RemoteLogSegmentMetadataUpdate, field: str = "update"
 ) -> RemoteLogSegmentMetadataUpdate:
-    """A state change of a segment from its message.
-
-    Raises:
-        InvalidRequestError: a field is missing or malformed.
-    """
     segment_id = required(message, "segment_id", message.segment_id, field)
     return RemoteLogSegmentMetadataUpdate(
         segment_id=segment_id_from_pb(segment_id, f"{field}.segment_id"),
@@ -167,7 +136,6 @@ def segment_update_from_pb(
 
 
 def stored_segment_to_pb(stored: StoredSegment) -> pb.StoredSegment:
-    """A manifest to its message."""
     return pb.StoredSegment(
         metadata=segment_metadata_to_pb(stored.metadata),
         object_keys=stored.object_keys,
@@ -184,11 +152,6 @@ def stored_segment_to_pb(stored: StoredSegment) -> pb.StoredSegment:
 
 
 def stored_segment_from_pb(message: pb.StoredSegment, field: str = "segment") -> StoredSegment:
-    """A manifest from its message.
-
-    Raises:
-        InvalidRequestError: missing or malformed metadata.
-    """
     metadata = required(message, "metadata", message.metadata, field)
     return StoredSegment(
         metadata=segment_metadata_from_pb(metadata, f"{field}.metadata"),

@@ -10,7 +10,6 @@ from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
 
 
 def task_pause_to_pb(pause: TaskPause) -> pb.TaskPause:
-    """A pause to its message."""
     target = pause.target
     return pb.TaskPause(
         topic=pause.topic,
@@ -22,7 +21,6 @@ def task_pause_to_pb(pause: TaskPause) -> pb.TaskPause:
 
 
 def task_pause_from_pb(message: pb.TaskPause) -> TaskPause:
-    """A pause from its message."""
     of_partition = message.HasField("partition")
     return TaskPause(
         target=tip_from_pb(message.partition, "partition") if of_partition else message.topic,
@@ -35,7 +33,6 @@ def task_pause_from_pb(message: pb.TaskPause) -> TaskPause:
 def pause_targets_from_pb(
     partitions: Iterable[pb.TopicIdPartition], topics: Iterable[str]
 ) -> list[PauseTarget]:
-    """Convert the topics and partitions to pause or resume."""
     return [*(tip_from_pb(tip, "partitions") for tip in partitions), *topics]
 
 

@@ -8,22 +8,18 @@ from aquifer_core.cluster_metadata.quotas import QuotaKey
 
 
 def acl_to_pb(acl: Acl) -> pb.Acl:
-    """The message of an ACL."""
     return pb.Acl(**acl._asdict())
 
 
 def acl_from_pb(message: pb.Acl) -> Acl:
-    """The ACL of a message."""
     return Acl._make(getattr(message, name) for name in Acl._fields)
 
 
 def credential_to_pb(credential: ScramCredential) -> pb.ScramCredential:
-    """The message of a credential."""
     return pb.ScramCredential(**asdict(credential))
 
 
 def credential_from_pb(message: pb.ScramCredential) -> ScramCredential:
-    """The credential of a message."""
     return ScramCredential(
         **{field.name: getattr(message, field.name) for field in fields(ScramCredential)}
     )
@@ -35,7 +31,6 @@ def quota_to_pb(key: QuotaKey, bytes_per_s: float | None) -> pb.ClientQuota:
 
 
 def quota_key_from_pb(message: pb.ClientQuota) -> QuotaKey:
-    """Which quota a message is about."""
     return QuotaKey(
         message.quota_type,
         message.user if message.HasField("user") else None,

@@ -9,7 +9,6 @@ from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
 
 
 def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
-    """A query to its message."""
     return pb.DescribeLog(
         topic_id_partition=tip_to_pb(query.topic_id_partition),
         segments_from_offset=query.segments_from_offset,
@@ -19,7 +18,6 @@ def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
 
 
 def log_query_from_pb(message: pb.DescribeLog) -> LogQuery:
-    """A query from its message."""
     return LogQuery(
         topic_id_partition=tip_from_pb(message.topic_id_partition),
         segments_from_offset=message.segments_from_offset,

@@ -43,7 +43,6 @@ _OPERATIONS_FROM_PB = {number: operation for operation, number in _OPERATIONS.it
 
 
 def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
-    """The broker as it registers."""
     return pb.Broker(
         broker_id=broker.broker_id,
         incarnation=broker.incarnation,
@@ -64,7 +63,6 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
 
 
 def broker_from_pb(message: pb.Broker) -> BrokerInfo:
-    """A broker of the cluster."""
     return BrokerInfo(
         broker_id=message.broker_id,
         incarnation=message.incarnation,
@@ -83,7 +81,6 @@ def broker_from_pb(message: pb.Broker) -> BrokerInfo:
 
 
 def partition_to_pb(value: PartitionInfo) -> pb.Partition:
-    """A partition."""
     return pb.Partition(
         partition=value.partition,
         replicas=value.replicas,
@@ -101,7 +98,6 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
 
 
 def partition_from_pb(message: pb.Partition) -> PartitionInfo:
-    """A partition."""
     return PartitionInfo(
         partition=message.partition,
         replicas=tuple(message.replicas),
@@ -119,7 +115,6 @@ def partition_from_pb(message: pb.Partition) -> PartitionInfo:
 
 
 def partition_result_to_pb(value: PartitionResult) -> pb.PartitionResult:
-    """Outcome for one partition."""
     return pb.PartitionResult(
         partition=None if value.partition is None else partition_to_pb(value.partition),
         error_reason="" if value.error is None else value.error.reason,
@@ -139,7 +134,6 @@ def partition_result_from_pb(message: pb.PartitionResult) -> PartitionResult:
 
 
 def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
-    """The state of one replica."""
     return pb.ReplicaReport(
         topic_id=str(value.topic_id),
         partition=value.partition,
@@ -153,7 +147,6 @@ def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
 
 
 def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
-    """The state of one replica."""
     return ReplicaReport(
         topic_id=uuid_from_pb(message.topic_id, "topic_id"),
         partition=message.partition,
@@ -167,7 +160,6 @@ def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
 
 
 def topic_to_pb(value: TopicInfo) -> pb.Topic:
-    """A topic."""
     return pb.Topic(
         topic_id=_id_to_pb(value.topic_id),
         name=value.name,
@@ -178,11 +170,7 @@ def topic_to_pb(value: TopicInfo) -> pb.Topic:
 
 
 def topic_from_pb(message: pb.Topic) -> TopicInfo:
-    """A topic, its partitions by number.
-
-    Raises:
-        InvalidRequestError: the topic id is malformed.
-    """
+    """Converts a topic, and sorts its partitions by number."""
     return TopicInfo(
         # A topic that was only validated has no id.
         topic_id=KafkaUuid.parse(message.topic_id) if message.topic_id else KafkaUuid.ZERO,
@@ -218,7 +206,6 @@ def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
 
 
 def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:
-    """A default of the cluster."""
     return ClusterDefault(
         key=message.key,
         value=message.value,
@@ -228,7 +215,6 @@ def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:
 
 
 def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
-    """A topic to create."""
     return pb.NewTopic(
         name=topic.name,
         num_partitions=topic.num_partitions,
@@ -240,11 +226,7 @@ def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
 
 
 def new_topic_from_pb(message: pb.NewTopic) -> NewTopic:
-    """A topic to create; absent counts stand for the defaults.
-
-    Raises:
-        InvalidRequestError: a topic id is given and malformed.
-    """
+    """A topic to create; absent counts stand for the defaults."""
     return NewTopic(
         name=message.name,
         num_partitions=message.num_partitions,
@@ -258,7 +240,6 @@ def new_topic_from_pb(message: pb.NewTopic) -> NewTopic:
 
 
 def new_partitions_to_pb(topic: NewPartitions) -> pb.NewPartitions:
-    """Partitions to add."""
     return pb.NewPartitions(
         name=topic.name,
         total_count=topic.total_count,
@@ -267,7 +248,6 @@ def new_partitions_to_pb(topic: NewPartitions) -> pb.NewPartitions:
 
 
 def new_partitions_from_pb(message: pb.NewPartitions) -> NewPartitions:
-    """Partitions to add."""
     return NewPartitions(
         name=message.name,
         total_count=message.total_count,
@@ -276,7 +256,6 @@ def new_partitions_from_pb(message: pb.NewPartitions) -> NewPartitions:
 
 
 def topic_result_to_pb(value: TopicResult) -> pb.TopicResult:
-    """Outcome for one topic."""
     return pb.TopicResult(
         name=value.name,
         topic_id=_id_to_pb(value.topic_id),
@@ -298,18 +277,12 @@ def topic_result_from_pb(message: pb.TopicResult) -> TopicResult:
 
 
 def config_change_to_pb(change: ConfigChange) -> pb.ConfigChange:
-    """Change of one setting."""
     return pb.ConfigChange(
         key=change.key, value=change.value, operation=_OPERATIONS[change.operation]
     )
 
 
 def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
-    """A change of one setting.
-
-    Raises:
-        InvalidRequestError: the operation is unspecified or unknown.
-    """
     operation = _OPERATIONS_FROM_PB.get(message.operation)
     if operation is None:
         raise InvalidRequestError(f"operation of {shortened(message.key)!r} is missing")
@@ -318,7 +291,6 @@ def config_change_from_pb(message: pb.ConfigChange) -> ConfigChange:
 
 
 def isr_change_to_pb(value: IsrChange) -> pb.AlterPartitionRequest:
-    """A leader's request for a new ISR."""
     return pb.AlterPartitionRequest(
         topic_id=str(value.topic_id),
         partition=value.partition,
@@ -331,11 +303,6 @@ def isr_change_to_pb(value: IsrChange) -> pb.AlterPartitionRequest:
 
 
 def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
-    """A leader's request for a new ISR.
-
-    Raises:
-        InvalidRequestError: the topic id is malformed.
-    """
     return IsrChange(
         topic_id=uuid_from_pb(message.topic_id, "topic_id"),
         partition=message.partition,
@@ -350,14 +317,12 @@ def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
 def topic_partitions_from_pb(
     messages: Iterable[pb.TopicPartition],
 ) -> tuple[TopicPartition, ...]:
-    """Partitions as clients name them."""
     return tuple(
         TopicPartition(topic=message.topic, partition=message.partition) for message in messages
     )
 
 
 def group_offset_to_pb(offset: GroupOffset) -> pb.GroupOffset:
-    """A committed offset."""
     return pb.GroupOffset(
         topic=offset.topic,
         partition=offset.partition,
@@ -371,7 +336,6 @@ def group_offset_to_pb(offset: GroupOffset) -> pb.GroupOffset:
 
 
 def group_offset_from_pb(message: pb.GroupOffset) -> GroupOffset:
-    """A committed offset."""
     return GroupOffset(
         topic=message.topic,
         partition=message.partition,
@@ -385,7 +349,6 @@ def group_offset_from_pb(message: pb.GroupOffset) -> GroupOffset:
 
 
 def due_offsets_to_pb(due: DueOffsets) -> pb.DueOffsets:
-    """A group's due offsets in a topic."""
     return pb.DueOffsets(
         group_id=due.group_id,
         topic=due.topic,
@@ -396,7 +359,6 @@ def due_offsets_to_pb(due: DueOffsets) -> pb.DueOffsets:
 
 
 def due_offsets_from_pb(message: pb.DueOffsets) -> DueOffsets:
-    """A group's due offsets in a topic."""
     return DueOffsets(
         group_id=message.group_id,
         topic=message.topic,
@@ -407,7 +369,6 @@ def due_offsets_from_pb(message: pb.DueOffsets) -> DueOffsets:
 
 
 def coordination_to_pb(coordination: Coordination) -> pb.GroupCoordinator:
-    """A coordinator's fencing token."""
     return pb.GroupCoordinator(
         broker_id=coordination.broker_id,
         broker_epoch=coordination.broker_epoch,
@@ -430,7 +391,6 @@ def coordination_from_pb(
 
 
 def transaction_state_to_pb(value: TransactionState) -> pb.TransactionState:
-    """State of a transactional id."""
     return pb.TransactionState(
         transactional_id=value.transactional_id,
         producer_id=value.producer_id,
@@ -447,11 +407,6 @@ def transaction_state_to_pb(value: TransactionState) -> pb.TransactionState:
 
 
 def transaction_state_from_pb(message: pb.TransactionState) -> TransactionState:
-    """State of a transactional id.
-
-    Raises:
-        InvalidRequestError: the transactional id is empty.
-    """
     if not message.transactional_id:
         raise InvalidRequestError("state.transactional_id is missing")
     return TransactionState(
@@ -471,7 +426,6 @@ def _assignments_from_pb(messages: Iterable[pb.ReplicaAssignment]) -> dict[int, 
 
 
 def _id_to_pb(topic_id: KafkaUuid | None) -> str:
-    """Empty if the topic does not exist or was only validated."""
     return "" if topic_id is None or topic_id == KafkaUuid.ZERO else str(topic_id)
 
 

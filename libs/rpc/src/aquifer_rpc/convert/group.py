@@ -6,7 +6,6 @@ from aquifer_core.ids import KafkaUuid
 
 
 def share_state_to_pb(state: ShareState) -> pb.ShareState:
-    """The message for a state."""
     return pb.ShareState(
         topic_id=str(state.topic_id),
         partition=state.partition,
@@ -16,18 +15,12 @@ def share_state_to_pb(state: ShareState) -> pb.ShareState:
 
 
 def share_state_from_pb(message: pb.ShareState) -> ShareState:
-    """The state in a message."""
     return ShareState(
         topic_id=KafkaUuid.parse(message.topic_id),
         partition=message.partition,
         start_offset=message.start_offset,
         ranges=tuple(
-            DeliveryRange(
-                delivery.first_offset,
-                delivery.last_offset,
-                delivery.delivery_count,
-                delivery.complete,
-            )
-            for delivery in message.ranges
+            DeliveryRange(span.first_offset, span.last_offset, span.delivery_count, span.complete)
+            for span in message.ranges
         ),
     )

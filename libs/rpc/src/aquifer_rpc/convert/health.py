@@ -1,4 +1,4 @@
-"""Findings and gaps."""
+"""Converts findings and gaps to and from protobuf."""
 
 from aquifer.common.v1 import health_pb2 as pb
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -6,12 +6,10 @@ from aquifer_core.health.findings import Finding, Severity
 
 
 def gap_to_pb(value: Gap) -> pb.Gap:
-    """A gap."""
     return pb.Gap(**value._asdict())
 
 
 def gap_from_pb(message: pb.Gap) -> Gap:
-    """A gap."""
     return Gap(message.partition, message.start_offset, message.end_offset, message.accepted)
 
 

@@ -17,24 +17,20 @@ _SNAPSHOT_PART_BYTES: Final = 1 << 20
 
 
 def key_from_pb(key: bytes) -> LogKey:
-    """The key in a message."""
     if len(key) != KEY_BYTES:
         raise InvalidRequestError(f"the key of a log has {KEY_BYTES} bytes, not {len(key)}")
     return LogKey(key)
 
 
 def keys_from_pb(keys: Iterable[bytes]) -> list[LogKey]:
-    """The keys in a message."""
     return list(map(key_from_pb, keys))
 
 
 def bounds_to_pb(bounds: Bounds) -> LogBounds:
-    """The message for bounds."""
     return LogBounds(**bounds._asdict())
 
 
 def bounds_from_pb(message: LogBounds) -> Bounds:
-    """The bounds in a message."""
     return Bounds(
         message.leader_epoch,
         message.log_start_offset,
@@ -44,17 +40,14 @@ def bounds_from_pb(message: LogBounds) -> Bounds:
 
 
 def lease_to_pb(lease: Lease) -> pb.ShardLease:
-    """The message for a lease."""
     return pb.ShardLease(shard=lease.shard, term=lease.term)
 
 
 def lease_from_pb(message: pb.ShardLease) -> Lease:
-    """The lease in a message."""
     return Lease(message.shard, message.term)
 
 
 def shards_to_pb(shards: Shards) -> pb.JournalShards:
-    """The message for shards."""
     return pb.JournalShards(
         cluster_id=shards.cluster_id,
         wal_epoch=shards.wal_epoch,
@@ -77,7 +70,6 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
 
 
 def shards_from_pb(message: pb.JournalShards) -> Shards:
-    """The shards in a message."""
     return Shards(
         cluster_id=message.cluster_id,
         wal_epoch=message.wal_epoch,
@@ -99,7 +91,6 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
 
 
 def log_to_pb(log: StoredLog) -> pb.CoordinatedLog:
-    """The message for a log."""
     key, bounds, end_offset, producers = log
     return pb.CoordinatedLog(
         key=key, bounds=bounds_to_pb(bounds), end_offset=end_offset, producers=producers
@@ -107,7 +98,6 @@ def log_to_pb(log: StoredLog) -> pb.CoordinatedLog:
 
 
 def log_from_pb(message: pb.CoordinatedLog) -> StoredLog:
-    """The log in a message."""
     bounds = bounds_from_pb(message.bounds)
     return StoredLog(key_from_pb(message.key), bounds, message.end_offset, message.producers)
 
@@ -130,20 +120,16 @@ def logs_from_pb(messages: Iterable[pb.CoordinatedLog]) -> list[StoredLog]:
 
 
 def chunk_to_pb(chunk: Chunk) -> pb.JournalChunk:
-    """The message for a chunk."""
     return pb.JournalChunk(**chunk._asdict())
 
 
 def chunk_from_pb(message: pb.JournalChunk) -> Chunk:
-    """The chunk in a message."""
     return Chunk(key_from_pb(message.key), *(getattr(message, name) for name in Chunk._fields[1:]))
 
 
 def mirror_object_to_pb(name: MirrorObject) -> mirror_pb.MirrorObject:
-    """The message for a mirror object."""
     return mirror_pb.MirrorObject(**name._asdict())
 
 
 def mirror_object_from_pb(message: mirror_pb.MirrorObject) -> MirrorObject:
-    """The mirror object in a message."""
     return MirrorObject(message.wal_epoch, message.shard, message.term, message.last_sequence)

@@ -14,7 +14,6 @@ from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metad
 
 
 def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
-    """Settings of a topic to their message."""
     return common.TopicConfig(
         remote_storage_enable=config.remote_storage_enable,
         retention_ms=config.retention_ms,
@@ -30,7 +29,6 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
 
 
 def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
-    """Settings of a topic from their message."""
     minutes = config.HasField("remote_log_retention_minutes")
     size_bytes = config.HasField("remote_log_retention_bytes")
     return TopicConfig(
@@ -63,11 +61,6 @@ def role_to_pb(role: PartitionRole) -> pb.LeaderPartition:
 
 
 def role_from_pb(message: pb.LeaderPartition, field: str, *, is_leader: bool) -> PartitionRole:
-    """An announced partition from its message.
-
-    Raises:
-        InvalidRequestError: partition or settings are missing.
-    """
     tip = required(message, "topic_id_partition", message.topic_id_partition, field)
     config = required(message, "config", message.config, field)
     return PartitionRole(
@@ -79,7 +72,6 @@ def role_from_pb(message: pb.LeaderPartition, field: str, *, is_leader: bool) ->
 
 
 def fetch_plan_to_pb(plan: FetchPlan) -> pb.FetchPlan:
-    """A plan to its message."""
     message = pb.FetchPlan(
         fetch_offset=plan.fetch_offset,
         max_bytes=plan.max_bytes,
@@ -102,7 +94,6 @@ def fetch_plan_to_pb(plan: FetchPlan) -> pb.FetchPlan:
 
 
 def fetch_plan_from_pb(plan: pb.FetchPlan) -> FetchPlan:
-    """A plan from its message."""
     return FetchPlan(
         segment=segment_metadata_from_pb(plan.segment) if plan.HasField("segment") else None,
         fetch_offset=plan.fetch_offset,

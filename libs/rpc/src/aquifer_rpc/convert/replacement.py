@@ -9,7 +9,6 @@ from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metad
 
 
 def replacement_to_pb(replacement: Replacement) -> pb.Replacement:
-    """A replacement to its message."""
     return pb.Replacement(
         output=segment_metadata_to_pb(replacement.output),
         input_ids=map(str, replacement.input_ids),
@@ -19,11 +18,6 @@ def replacement_to_pb(replacement: Replacement) -> pb.Replacement:
 
 
 def replacement_from_pb(message: pb.Replacement) -> Replacement:
-    """A replacement from its message.
-
-    Raises:
-        InvalidRequestError: a field is missing or malformed.
-    """
     output = required(message, "output", message.output, "replacement")
     required(output, "rewrite", output.rewrite, "replacement.output")
     return Replacement(

@@ -5,7 +5,6 @@ from aquifer_core.segment import CopyResult, VerifyFinding, VerifyProgress
 
 
 def copy_result_to_pb(result: CopyResult) -> pb.CopyLogSegmentDataResponse:
-    """The result of a copy to its message."""
     return pb.CopyLogSegmentDataResponse(
         custom_metadata=result.custom_metadata,
         stored_bytes=result.stored_bytes,
@@ -15,7 +14,6 @@ def copy_result_to_pb(result: CopyResult) -> pb.CopyLogSegmentDataResponse:
 
 
 def copy_result_from_pb(message: pb.CopyLogSegmentDataResponse) -> CopyResult:
-    """The result of a copy from its message."""
     return CopyResult(
         custom_metadata=message.custom_metadata if message.HasField("custom_metadata") else None,
         stored_bytes=message.stored_bytes,
@@ -25,7 +23,6 @@ def copy_result_from_pb(message: pb.CopyLogSegmentDataResponse) -> CopyResult:
 
 
 def verify_progress_to_pb(progress: VerifyProgress) -> pb.VerifySegmentResponse:
-    """Progress of a verification to its message."""
     return pb.VerifySegmentResponse(
         verified_bytes=progress.verified_bytes,
         total_bytes=progress.total_bytes,
@@ -43,7 +40,6 @@ def verify_progress_to_pb(progress: VerifyProgress) -> pb.VerifySegmentResponse:
 
 
 def verify_progress_from_pb(message: pb.VerifySegmentResponse) -> VerifyProgress:
-    """Progress of a verification from its message."""
     return VerifyProgress(
         verified_bytes=message.verified_bytes,
         total_bytes=message.total_bytes,

@@ -27,17 +27,14 @@ _SCALARS: Final = (
 
 
 def producer_to_pb(producer: ProducerIdentity) -> pb.ProducerIdentity:
-    """A producer id and epoch."""
     return pb.ProducerIdentity(producer_id=producer.producer_id, epoch=producer.epoch)
 
 
 def producer_from_pb(message: pb.ProducerIdentity) -> ProducerIdentity:
-    """A producer id and epoch."""
     return ProducerIdentity(message.producer_id, message.epoch)
 
 
 def transaction_to_pb(value: Transaction) -> pb.Transaction:
-    """The state of a transactional id."""
     return pb.Transaction(
         producer=producer_to_pb(value.producer),
         previous_producer=producer_to_pb(value.previous_producer),
@@ -49,11 +46,6 @@ def transaction_to_pb(value: Transaction) -> pb.Transaction:
 
 
 def transaction_from_pb(message: pb.Transaction) -> Transaction:
-    """The state of a transactional id.
-
-    Raises:
-        InvalidRequestError: The phase is unknown.
-    """
     try:
         phase = TransactionPhase(message.phase)
     except ValueError:

@@ -17,7 +17,6 @@ _MAX_REPORTED_FILES: Final = 40_000
 
 
 def file_to_pb(file: WalFile) -> pb.WalFile:
-    """A WAL file."""
     return pb.WalFile(
         name=str(file.id),
         size_bytes=file.size_bytes,
@@ -27,7 +26,6 @@ def file_to_pb(file: WalFile) -> pb.WalFile:
 
 
 def file_from_pb(message: pb.WalFile) -> WalFile:
-    """A WAL file."""
     return WalFile(
         id=WalFileId.parse(message.name),
         size_bytes=message.size_bytes,
@@ -50,7 +48,6 @@ def report_to_pb(report: WalReport, max_files: int = _MAX_REPORTED_FILES) -> pb.
 
 
 def report_from_pb(message: pb.WalReport) -> WalReport:
-    """A report."""
     return WalReport(
         topic_id_partition=tip_from_pb(message.topic_id_partition),
         leader_epoch=message.leader_epoch,
@@ -60,7 +57,6 @@ def report_from_pb(message: pb.WalReport) -> WalReport:
 
 
 def pins_to_pb(pins: WalPins) -> ListWalPinsResponse:
-    """A partition's pins."""
     return ListWalPinsResponse(
         topic_id_partition=tip_to_pb(pins.topic_id_partition),
         leader=pins.leader,
@@ -71,7 +67,6 @@ def pins_to_pb(pins: WalPins) -> ListWalPinsResponse:
 
 
 def pins_from_pb(message: ListWalPinsResponse) -> WalPins:
-    """A partition's pins."""
     return WalPins(
         topic_id_partition=tip_from_pb(message.topic_id_partition),
         leader=message.leader,

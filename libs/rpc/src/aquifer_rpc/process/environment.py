@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, TypeVar, get_args
 
+from aquifer_core._properties import refused
 from aquifer_core.config.text import find_quotes_or_comment
-from aquifer_core.errors import InvalidConfigurationError
 from pydantic import BaseModel, SecretStr, ValidationError
 from pydantic_settings import BaseSettings, EnvSettingsSource
 from pydantic_settings.exceptions import SettingsError
@@ -39,9 +39,9 @@ def load_settings(
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
         name = prefix + NESTED_DELIMITER.join(str(part) for part in first["loc"]).upper()
-        raise _refused(name, f"{name}: {first['msg']}") from None
+        raise refused(name, f"{name}: {first['msg']}") from None
     except SettingsError as error:
-        raise _refused(prefix, f"{prefix}*: {error}") from None
+        raise refused(prefix, f"{prefix}*: {error}") from None
 
 
 def is_in_environment(
@@ -69,7 +69,7 @@ def refuse_unknown_variables(
             continue
         close = difflib.get_close_matches(upper, known, n=1, cutoff=0.5)
         remedy = f"did you mean {close[0]}?" if close else "remove it"
-        raise _refused(name, f"{name} is not a setting; {remedy}")
+        raise refused(name, f"{name} is not a setting; {remedy}")
 
 
 def _is_service_link(name: str, environ: Mapping[str, str]) -> bool:
@@ -97,10 +97,6 @@ def suspicious_secrets(settings: BaseModel, prefix: str = "") -> Iterator[str]:
             padded = "starts or ends with whitespace" if text != text.strip() else None
             if found := find_quotes_or_comment(text) or padded:
                 yield f"{name} {found}; the value is used exactly as given"
-
-
-def _refused(key: str, message: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(message, metadata={"key": key})
 
 
 def _variables(model: type[BaseModel], prefix: str) -> Iterator[tuple[str, bool]]:

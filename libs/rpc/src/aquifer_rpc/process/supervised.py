@@ -5,6 +5,7 @@ import contextvars
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final, Self
 
 import structlog
@@ -99,11 +100,9 @@ class SupervisedLoop:
         while not self._leaving:
             self._wake.clear()
             pause_s = await self._run_once()
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self._wake.wait()
-            except TimeoutError:
-                continue
 
     async def _run_once(self) -> float:
         """Runs the body and returns the delay before the next run."""

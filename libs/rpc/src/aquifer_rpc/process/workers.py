@@ -267,7 +267,7 @@ def shared_address(listen: str) -> Iterator[str]:
 
 
 def _nonblocking_pipe() -> tuple[int, int]:
-    """macOS has no `pipe2`."""
+    """Opens a pipe whose ends do not block. macOS has no `pipe2`."""
     ends = os.pipe()
     for end in ends:
         os.set_blocking(end, False)

@@ -36,7 +36,7 @@ class GuardedCall:
 
 
 class CallGuard(Protocol):
-    """May refuse a call before its handler runs, or withhold what the handler produced."""
+    """A check around an RPC, which may refuse the call before its handler runs, or withhold what the handler produced."""
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         """Returns the response of `handle`."""

@@ -32,7 +32,7 @@ class _Servicer(health.aio.HealthServicer):
 
 
 class Readiness:
-    """SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
+    """The health status: SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
 
     The overall status (empty name) and that of every service move together: a service that lacks one dependency is not
     ready for any of its RPCs. Only the overall status also needs `is_process_ready`.
@@ -64,7 +64,7 @@ class Readiness:
         await self._announce(all(results))
 
     async def drain(self) -> None:
-        """NOT_SERVING from now on."""
+        """Reports NOT_SERVING from now on."""
         self.ready = False
         await self.servicer.enter_graceful_shutdown()
 

@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
 from aquifer_rpc.server.audited_changes import auditing_changes
 from aquifer_rpc.server.guard import CallGuard, GuardedCall
-from aquifer_rpc.server.replica_limits import ReplicaLimits, serves_replica
+from aquifer_rpc.server.replica_limits import ReadReplicaLimits, serves_read_replica
 from aquifer_rpc.server.request_limits import check_elements
 from aquifer_rpc.server.response_size import DEFAULT_MESSAGE_BYTES, split_page
 from aquifer_rpc.server.rpc_record import RpcRecord
@@ -82,7 +82,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._added: list[grpc.GenericRpcHandler] = []
         self._watched: dict[str, Handler] = {}
         self._draining = False
-        self._replicas = ReplicaLimits(settings)
+        self._read_replicas = ReadReplicaLimits(settings)
 
     def add_generic_rpc_handlers(self, handlers: Iterable[grpc.ServiceRpcHandler]) -> None:
         """Records a service's methods and its full name, which generated code does not export."""
@@ -136,7 +136,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         streams = handler.request_streaming
         behavior: Any = handler.stream_stream if streams else handler.unary_stream
         guard = self._guard_of(method)
-        most_bytes = min(self._settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
+        max_bytes = min(self._settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
         must_keep_up = method in READ_WITHOUT_PAUSE
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
@@ -146,7 +146,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 return
             if guard is not None:
                 answers = guard.stream(_guarded(method, context, access), answers)
-            write, is_limited = context.write, serves_replica()
+            write, is_limited = context.write, serves_read_replica()
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
                     await stack.enter_async_context(aclosing(answers))
@@ -155,9 +155,9 @@ class ServedMethods(grpc.GenericRpcHandler):
                         access.check()  # a revoked credential ends its open streams
                     visible = answer if access is None else access.visible(answer)
                     if is_limited:
-                        await self._replicas.sending(visible)
+                        await self._read_replicas.sending(visible)
                     try:
-                        for part in split_page(visible, most_bytes):
+                        for part in split_page(visible, max_bytes):
                             await (unless_stalled(write(part)) if must_keep_up else write(part))
                     except grpc.aio.InternalError:
                         # The write failed because the caller disconnected; the cancellation follows
@@ -178,7 +178,7 @@ class ServedMethods(grpc.GenericRpcHandler):
             try:
                 if access is not None:
                     access.check()
-                if record.claims_replica or (access is not None and access.is_replica):
+                if record.claims_read_replica or (access is not None and access.is_read_replica):
                     behavior = self._confined(method, behavior)
                 return await self._within_deadline(method, context, behavior, request, access)
             except grpc.aio.AbortError:
@@ -198,7 +198,7 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def _confined(self, method: str, behavior: Behavior) -> Behavior:
         async def call(request: Any, context: Context, access: CallAccess | None) -> Any:
-            async with self._replicas.admitted(method):
+            async with self._read_replicas.admitted(method):
                 return await behavior(request, context, access)
 
         return call
@@ -260,7 +260,7 @@ def _guarded(method: str, context: Context, access: CallAccess | None) -> Guarde
     return GuardedCall(
         name=method.rpartition("/")[2],
         context=context,
-        is_viewer=serves_replica() or (access is not None and access.is_viewer),
+        is_viewer=serves_read_replica() or (access is not None and access.is_viewer),
     )
 
 

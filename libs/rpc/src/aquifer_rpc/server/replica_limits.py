@@ -11,17 +11,18 @@ from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.auth.rules import DENIED, RULES
+from aquifer_rpc.context_variables import set_within
 from aquifer_rpc.settings import GrpcServerSettings
 
-_SERVES_REPLICA: Final[ContextVar[bool]] = ContextVar("aquifer_serves_replica", default=False)
+_SERVES_READ_REPLICA: Final[ContextVar[bool]] = ContextVar("aquifer_serves_replica", default=False)
 
 
-def serves_replica() -> bool:
+def serves_read_replica() -> bool:
     """Whether the caller of the current RPC is a read replica."""
-    return _SERVES_REPLICA.get()
+    return _SERVES_READ_REPLICA.get()
 
 
-class ReplicaLimits:
+class ReadReplicaLimits:
     """One share of a server for all read replicas together. Calls beyond it wait, within their deadlines."""
 
     def __init__(self, settings: GrpcServerSettings) -> None:
@@ -30,21 +31,18 @@ class ReplicaLimits:
 
     @asynccontextmanager
     async def admitted(self, method: str) -> AsyncIterator[None]:
-        """Surrounds a replica's call. The role's rules apply even on a server without authorization.
+        """Holds a slot during a read replica's call. The role's rules apply even on a server without authorization.
 
         Raises:
-            PermissionDeniedError: The RPC is not one of the reads that a replica needs.
+            PermissionDeniedError: The RPC is not one of the reads that a read replica needs.
         """
         if Role.REPLICA not in RULES.get(method, DENIED).roles:
             raise PermissionDeniedError(
                 f"a read replica may not call {method.rpartition('/')[2]}; it only reads its source"
             )
         async with self._calls:
-            token = _SERVES_REPLICA.set(True)
-            try:
+            with set_within(_SERVES_READ_REPLICA, True):
                 yield
-            finally:
-                _SERVES_REPLICA.reset(token)
 
     async def sending(self, message: Any) -> None:
         """Waits until the rate allows a message of a stream."""

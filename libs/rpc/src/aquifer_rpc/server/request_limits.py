@@ -42,22 +42,22 @@ def check_elements(request: object) -> None:
         bound.check(_count(request, bound.most))
 
 
-def _count(message: Any, most: int) -> int:
-    """Stops once the count has passed `most`."""
+def _count(message: Any, limit: int) -> int:
+    """Counts the entries of a message's lists and maps, and stops once the count has passed `limit`."""
     count = 0
     for field in _fields_with_lists(message.DESCRIPTOR):
         value = getattr(message, field.name)
         if not field.is_repeated:
-            count += _count(value, most - count) if message.HasField(field.name) else 0
+            count += _count(value, limit - count) if message.HasField(field.name) else 0
             continue
         count += len(value)
         kind = field.message_type
         if kind is not None and _fields_with_lists(kind):
             is_map = kind.GetOptions().map_entry
             for element in value.values() if is_map else value:
-                if count > most:
+                if count > limit:
                     break
-                count += _count(element, most - count)
+                count += _count(element, limit - count)
     return count
 
 
@@ -70,4 +70,4 @@ def _has_list(field: Any, within: frozenset[str]) -> bool:
     kind = field.message_type
     if field.is_repeated or kind is None or kind.full_name in within:
         return bool(field.is_repeated)
-    return any(_has_list(field, within | {kind.full_name}) for field in kind.fields)
+    return any(_has_list(nested, within | {kind.full_name}) for nested in kind.fields)

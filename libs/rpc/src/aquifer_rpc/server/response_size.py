@@ -14,29 +14,29 @@ _LIST_BYTES: Final = DEFAULT_MESSAGE_BYTES - 1024
 _Entry = TypeVar("_Entry", bound=Message)
 
 
-def first_that_fit(entries: Iterable[_Entry], most_bytes: int = _LIST_BYTES) -> list[_Entry]:
+def first_that_fit(entries: Iterable[_Entry], max_bytes: int = _LIST_BYTES) -> list[_Entry]:
     """The leading entries that fit into a response, and at least one. For callers that ask for the rest later."""
     kept: list[_Entry] = []
     for entry in entries:
-        most_bytes -= entry.ByteSize() + _ENTRY_HEADER_BYTES
-        if kept and most_bytes < 0:
+        max_bytes -= entry.ByteSize() + _ENTRY_HEADER_BYTES
+        if kept and max_bytes < 0:
             break
         kept.append(entry)
     return kept
 
 
-def split_page(response: Any, most_bytes: int) -> Iterator[Any]:
-    """A message of a stream; in several encoded parts if it is too large and is nothing but a list."""
+def split_page(response: Any, max_bytes: int) -> Iterator[Any]:
+    """Yields a message of a stream, in several encoded parts if it is too large and consists only of a list."""
     fields = response.DESCRIPTOR.fields if isinstance(response, Message) else ()
     if len(fields) != 1 or not fields[0].is_repeated or fields[0].message_type is None:
         yield response
         return
     encoded, name = response.SerializeToString(), fields[0].name
     entries = getattr(response, name)
-    if len(encoded) <= most_bytes or len(entries) == 1:
+    if len(encoded) <= max_bytes or len(entries) == 1:
         yield encoded
         return
     del encoded
     middle = len(entries) // 2
     for half in (entries[:middle], entries[middle:]):
-        yield from split_page(type(response)(**{name: half}), most_bytes)
+        yield from split_page(type(response)(**{name: half}), max_bytes)

@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import Mapping
 from functools import cache
-from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
 import grpc
@@ -61,7 +60,7 @@ class _Names(NamedTuple):
 
 @cache
 def _names(method: str) -> _Names:
-    """Only registered methods reach this, so the cache is bounded."""
+    """Computes a method's span name and attributes. Only registered methods reach this, so the cache is bounded."""
     service, _, name = method.strip("/").partition("/")
     return _Names(
         span=f"{service}/{name}",
@@ -88,7 +87,7 @@ class RpcRecord:
         self._reason: ErrorReason | None = None
         self._error: BaseException | None = None
         self.request_id = incoming_request_id(metadata)
-        self.claims_replica = READ_REPLICA_HEADER in metadata
+        self.claims_read_replica = READ_REPLICA_HEADER in metadata
         context.set_trailing_metadata(((REQUEST_ID_KEY, self.request_id),))
         REQUEST_ID.set(self.request_id)
         structlog.contextvars.bind_contextvars(request_id=self.request_id)
@@ -109,12 +108,7 @@ class RpcRecord:
         _IN_FLIGHT.add(1, self._names.dimension)
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         duration_s = time.perf_counter() - self._started_s
         _IN_FLIGHT.add(-1, self._names.dimension)
         _DURATION.record(

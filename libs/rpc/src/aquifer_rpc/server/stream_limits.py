@@ -23,7 +23,7 @@ READ_WITHOUT_PAUSE: Final = frozenset({f"{_MANAGER}Fetch"})
 
 
 class OpenStreams:
-    """The streams of one method, so that those of another cannot crowd them out."""
+    """Counts the open streams of one method, so that those of another method cannot crowd them out."""
 
     def __init__(self, method: str) -> None:
         self._bound = _OPEN_STREAMS.get(method, bounds.OPEN_STREAMS)

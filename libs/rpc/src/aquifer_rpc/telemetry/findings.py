@@ -15,14 +15,14 @@ _GAUGES: Final["weakref.WeakSet[FindingsGauge]"] = weakref.WeakSet()
 
 
 class FindingsGauge:
-    """Reports the last counts for as long as it exists. A kind that has occurred stays, at 0, so that its alert ends at once."""
+    """Reports the number of findings by kind while it exists. A kind that has occurred stays at 0, so that its alert ends at once."""
 
     def __init__(self) -> None:
         self.counts = {(FindingCode.OFFSETS_MISSING.value, Severity.ERROR): 0}
         _GAUGES.add(self)
 
     def record(self, findings: Iterable[Finding]) -> None:
-        """Takes all current findings."""
+        """Replaces the counts with those of all current findings."""
         self.counts = dict.fromkeys(self.counts, 0) | Counter(
             (finding.code, finding.severity) for finding in findings
         )

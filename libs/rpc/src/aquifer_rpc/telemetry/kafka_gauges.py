@@ -46,9 +46,7 @@ class KafkaGauges:
         # In a thread, so that calls are served while a large cluster is summed.
         findings = await asyncio.to_thread(
             lambda: {
-                measurement
-                for brokers in clusters.values()
-                for measurement in _measure(brokers, values)
+                finding for brokers in clusters.values() for finding in _measure(brokers, values)
             }
         )
         self.values = values

@@ -12,7 +12,7 @@ ROOT: Final = "root"
 # At INFO these loggers duplicate our own lines or print debugging detail.
 _NOISY: Final = ("grpc", "opentelemetry", "urllib3", "sqlalchemy", "alembic", "asyncio")
 _AUDIT: Final = "aquifer_rpc.auth.audit"
-"""It writes at every level."""
+"""The audit logger has no level, because it always writes."""
 
 
 @dataclass(slots=True)
@@ -23,7 +23,7 @@ class Threshold:
 
 
 class LogLevels:
-    """Levels as the numbers of `logging`. A logger without its own has that of its nearest parent, or of `ROOT`.
+    """The level of each logger, as a number of `logging`. A logger without its own has that of its nearest parent, or of `ROOT`.
 
     Libraries have no loggers here. They follow `ROOT`, but a change at run time never takes them
     below INFO, where they may print requests and credentials.
@@ -76,10 +76,8 @@ class LogLevels:
                     logging.getLogger(noisy).setLevel(max(self._own[ROOT], logging.WARNING))
 
     def _level_of(self, name: str) -> int:
-        return next(
-            (self._own[ancestor] for ancestor in _path(name) if ancestor in self._own),
-            self._own[ROOT],
-        )
+        levels = (self._own[ancestor] for ancestor in _path(name) if ancestor in self._own)
+        return next(levels, self._own[ROOT])
 
 
 def _path(name: str) -> Iterator[str]:

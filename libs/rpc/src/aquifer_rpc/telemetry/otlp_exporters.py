@@ -90,7 +90,7 @@ class _Renewed(Generic[E]):
         self._material = files.material
         self.newest: E = make(client_credentials(self._material))
 
-    def looked(self) -> E:
+    def current(self) -> E:
         """Checks the files and returns the current exporter."""
         material = self._files.current()
         if material is not self._material:
@@ -105,7 +105,7 @@ class _Spans(SpanExporter):
         self._renewed = renewed
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
-        return self._renewed.looked().export(spans)
+        return self._renewed.current().export(spans)
 
     def shutdown(self) -> None:
         self._renewed.newest.shutdown()
@@ -124,7 +124,7 @@ class _Metrics(MetricExporter):
     def export(
         self, metrics_data: MetricsData, timeout_millis: float = 10_000, **kwargs: Any
     ) -> MetricExportResult:
-        return self._renewed.looked().export(metrics_data, timeout_millis, **kwargs)
+        return self._renewed.current().export(metrics_data, timeout_millis, **kwargs)
 
     def shutdown(self, timeout_millis: float = 30_000, **kwargs: Any) -> None:
         self._renewed.newest.shutdown(timeout_millis, **kwargs)

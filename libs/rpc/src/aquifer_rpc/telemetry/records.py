@@ -6,7 +6,7 @@ from aquifer_rpc.telemetry import semconv
 
 
 def partition_attributes(partition: TopicIdPartition) -> dict[str, str | int]:
-    """Topic, topic id and partition."""
+    """Returns the span attributes for topic, topic id and partition."""
     return {
         semconv.TOPIC.key: partition.topic,
         semconv.TOPIC_ID.key: str(partition.topic_id),
@@ -15,7 +15,7 @@ def partition_attributes(partition: TopicIdPartition) -> dict[str, str | int]:
 
 
 def offset_attributes(start_offset: int, end_offset: int) -> dict[str, str | int]:
-    """Both are inclusive. An empty range has no attributes."""
+    """Returns the span attributes for a range of offsets, both inclusive. An empty range has none."""
     if not 0 <= start_offset <= end_offset:
         return {}
     return {semconv.START_OFFSET.key: start_offset, semconv.END_OFFSET.key: end_offset}

@@ -7,8 +7,8 @@ Background work is whatever runs in a `contextvars.Context` of its own, as every
 by opening a span of its own when it finds something to do.
 """
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
@@ -21,6 +21,7 @@ from opentelemetry.sdk.trace.sampling import Decision, Sampler, SamplingResult, 
 from opentelemetry.trace import Link, SpanKind, TraceFlags, TraceState
 from opentelemetry.util.types import Attributes
 
+from aquifer_rpc.context_variables import set_within
 from aquifer_rpc.request_context import is_routine
 from aquifer_rpc.settings import TelemetrySettings
 from aquifer_rpc.telemetry import semconv, variables
@@ -30,14 +31,9 @@ _PROBES: Final = ("grpc.health.", "grpc.reflection.")
 _PARENT_BASED: Final = "parentbased_"
 
 
-@contextmanager
-def foreground() -> Iterator[None]:
-    """Calls made in the block, and by tasks that it starts, are not routine. A process's main task runs in one."""
-    token = _IS_FOREGROUND.set(True)
-    try:
-        yield
-    finally:
-        _IS_FOREGROUND.reset(token)
+def foreground() -> AbstractContextManager[None]:
+    """Marks calls made in the block, and by tasks that it starts, as not routine. A process's main task runs in such a block."""
+    return set_within(_IS_FOREGROUND, True)
 
 
 def outside_routine() -> Context | None:
@@ -47,7 +43,7 @@ def outside_routine() -> Context | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SamplingRule:
-    """The operator's choice.
+    """Which traces the operator wants sampled.
 
     Attributes:
         follows_parent: if not, nothing is routine, because a server could not be told to leave out its part.
@@ -60,7 +56,7 @@ class SamplingRule:
 
     @staticmethod
     def of(settings: TelemetrySettings) -> "SamplingRule":
-        """From `sample_ratio` if that is set, otherwise from `OTEL_TRACES_SAMPLER`."""
+        """Builds the rule from `sample_ratio` if that is set, and otherwise from `OTEL_TRACES_SAMPLER`."""
         if "sample_ratio" in settings.model_fields_set:
             return SamplingRule(ratio=settings.sample_ratio)
         name = variables.variable("OTEL_TRACES_SAMPLER").lower()

@@ -174,7 +174,7 @@ def _meter_provider(
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
-    """The SDK's own shutdown may wait for half a minute when the collector is unavailable."""
+    """Runs a shutdown with a timeout, because the SDK's own may wait for half a minute when the collector is unavailable."""
     thread = threading.Thread(target=action, name=f"telemetry-{what}", daemon=True)
     thread.start()
     thread.join(timeout_s)

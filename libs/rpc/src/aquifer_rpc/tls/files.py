@@ -127,7 +127,7 @@ class TlsFiles:
 def read_pem_files(
     *, authorities: Path | None, certificates: Path | None, key: Path | None, password: str
 ) -> TlsMaterial:
-    """The files' contents. The password may be empty, but without one OpenSSL would prompt for it.
+    """Reads and validates PEM files. The password may be empty, but without one OpenSSL would prompt for it.
 
     Raises:
         InvalidConfigurationError: a file is unreadable, or the key does not match the certificate.
@@ -231,7 +231,7 @@ def _check_pair(certificates: Path, key: Path, password: str) -> None:
 
 
 def _context() -> ssl.SSLContext:
-    """Accepts any key size; the handshake enforces the minimum."""
+    """Returns a context for validating files. It accepts any key size, because the handshake enforces the minimum."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.set_ciphers("ALL:@SECLEVEL=0")
     return context

@@ -41,7 +41,7 @@ class _Connection:
 
 
 class ReloadingChannel(grpc.aio.Channel):
-    """Calls begin with the newest certificates; those in progress end on the connection on which they began.
+    """A channel whose calls begin with the newest certificates. Calls in progress end on the connection on which they began.
 
     The files are checked when a call starts, at most once per interval. A replaced connection is
     closed after its last call.
@@ -101,19 +101,15 @@ class ReloadingChannel(grpc.aio.Channel):
             await channel.channel_ready()
 
     def unary_unary(self, *args: Any, **kwargs: Any) -> Any:
-        """Called by stubs."""
         return _Callable(self, "unary_unary", args, kwargs)
 
     def unary_stream(self, *args: Any, **kwargs: Any) -> Any:
-        """Called by stubs."""
         return _Callable(self, "unary_stream", args, kwargs)
 
     def stream_unary(self, *args: Any, **kwargs: Any) -> Any:
-        """Called by stubs."""
         return _Callable(self, "stream_unary", args, kwargs)
 
     def stream_stream(self, *args: Any, **kwargs: Any) -> Any:
-        """Called by stubs."""
         return _Callable(self, "stream_stream", args, kwargs)
 
     @contextmanager

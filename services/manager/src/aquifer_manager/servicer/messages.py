@@ -12,7 +12,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
 from aquifer_rpc.convert.manager import topic_config_to_pb
-from aquifer_rpc.server.replica_limits import serves_replica
+from aquifer_rpc.server.replica_limits import serves_read_replica
 
 from aquifer_manager.domain.fetch.offset_for_timestamp import FoundOffset, TimestampQuery
 from aquifer_manager.domain.fetch.plan import FetchRequest
@@ -49,7 +49,7 @@ def fetch_request_from_pb(message: pb.FetchRequest | pb.PlanFetchRequest) -> Fet
         local_log_start_offset=(
             message.local_log_start_offset if message.HasField("local_log_start_offset") else None
         ),
-        of_read_replica=serves_replica(),
+        of_read_replica=serves_read_replica(),
     )
 
 

@@ -40,7 +40,7 @@ class _Layout(NamedTuple):
 
 
 def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | None:
-    """The run that starts with record `index` of `count`; None leaves that record to the caller."""
+    """Checks the run that starts with record `index` of `count`. Returns None if the caller must check that record by itself."""
     try:
         layout = _layout(data, start)
     except (IndexError, CorruptRecordError):
@@ -69,7 +69,7 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
 
 
 def _layout(data: bytes, start: int) -> _Layout | None:
-    """None if the record is malformed, or the next one has another length."""
+    """Finds the fields of the record at `start`. Returns None if it is malformed, or the next record has another length."""
     length, at = read_varint(data, start)
     end = at + length
     if length <= 0 or not data.startswith(data[start:at], end):

@@ -16,7 +16,7 @@ _PAUSE_EVERY: Final = 256
 def first_record_since(
     batch: RecordBatch, timestamp_ms: int, start_offset: int
 ) -> tuple[int, int] | None:
-    """Timestamp and offset of the first record that is below neither argument. Meant for a worker thread.
+    """Returns timestamp and offset of the first record at or after both `timestamp_ms` and `start_offset`. Call it in a worker thread.
 
     Raises:
         CorruptRecordError: The batch cannot be decompressed, or its records do not match its length.

@@ -9,21 +9,21 @@ _T = TypeVar("_T")
 
 
 class WorkMeter:
-    """Is told of work as it comes up, and may raise to end it. This class allows everything."""
+    """Receives notice of work as it comes up, and may raise to end it. This base class allows everything."""
 
     __slots__ = ()
 
     def add_headers(self, count: int, records: int = 1) -> None:
-        """Some records have `count` headers each."""
+        """Notes that a number of records have `count` headers each."""
 
     def add_block(self) -> None:
-        """A snappy block or gzip member follows."""
+        """Notes that a snappy block or gzip member is about to be decompressed."""
 
     def needs_renumbering(self, records: int) -> None:
-        """A batch of that many records has a wrong offset delta."""
+        """Notes that a batch of that many records has a wrong offset delta."""
 
     def paced(self, records: Iterable[_T]) -> Iterable[_T]:
-        """The same items, for a loop that may be long."""
+        """Wraps the items of a loop that may be long, so that a subclass can pause or end it."""
         return records
 
 

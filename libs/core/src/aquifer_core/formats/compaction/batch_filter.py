@@ -21,7 +21,7 @@ _LONG_MAX: Final = 2**63 - 1
 
 
 class BatchFilter:
-    """Call `index` with the dirty batches, then `filter` with every batch from the log's start.
+    """One pass of compaction. Call `index` with the dirty batches, then `filter` with every batch from the log's start.
 
     Tombstones, and markers of transactions without remaining batches, go in two steps (KIP-534):
     one round writes a delete horizon into the batch, and a round after that time removes them.

@@ -18,7 +18,7 @@ class IndexBuilder:
         self._indexed_position, self._indexed_ms, self._newest_offset = 0, -1, 0
 
     def add(self, position: int, last_offset: int, max_timestamp_ms: int) -> None:
-        """Takes the next batch."""
+        """Indexes the next batch, which starts at `position` in the segment."""
         last_offset -= self._base_offset
         if max_timestamp_ms > self.max_timestamp_ms:
             self.max_timestamp_ms, self._newest_offset = max_timestamp_ms, last_offset

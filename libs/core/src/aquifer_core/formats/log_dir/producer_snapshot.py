@@ -140,7 +140,7 @@ def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
     """As `encode_producers`, at a third of the cost."""
     packed, pack = [], _ENTRY.pack
     for own, earlier_batches, committed in producers:
-        producer_id, epoch, own_ms = own[0], own[1], own[5]
+        producer_id, epoch, _, _, _, own_ms, _, _ = own
         # Kafka drops expired entries one by one, so a supplement must not outlive the producer's own entry.
         for sequence, offset, delta, time_ms in earlier_batches:
             capped_ms = time_ms if time_ms < own_ms else own_ms
