@@ -85,21 +85,21 @@ class ManagerSettings(ServiceSettings):
     copy_abandoned_after_ms: int = Field(default=3_600_000, ge=1)
     """Age at which an unfinished copy counts as abandoned; must exceed the upload timeout."""
     scrub_grace_ms: int = Field(default=600_000, ge=0)
-    """Minimum age of a stored segment before a scrub reports it as extra."""
+    """Minimum age of a stored segment that metadata does not list before a scrub reports it."""
 
     merge_segments: bool = True
     """Whether small remote segments of diskless topics are merged."""
     rewrite_max_bytes_per_second: int = Field(default=64 * 1024**2, ge=1)
     """Rate limit for what merging and compaction read and write together."""
     compaction_buffer_bytes: int = Field(default=320 * 1024**2, ge=1024)
-    """`log.cleaner.dedupe.buffer.size` for coordinated topics: one round takes a new key for every 32 bytes. Only what a round needs is allocated."""
+    """`log.cleaner.dedupe.buffer.size` for coordinated topics: maximum memory for the keys of one compaction pass, at 32 bytes per key. Only what a pass needs is allocated."""
 
     reader_threads: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.reader.threads`: maximum concurrent remote reads."""
+    """`remote.log.reader.threads`: maximum concurrent read plans and searches by timestamp. It limits the reads themselves only for brokers with `aquifer.remote.fetch.path=manager`."""
     reader_max_pending_tasks: int = Field(default=100, ge=1, le=100_000)
-    """`remote.log.reader.max.pending.tasks`: maximum queued remote reads; the excess is rejected."""
+    """`remote.log.reader.max.pending.tasks`: maximum requests that wait for a reader thread; the excess is rejected."""
     fetch_timeout_ms: int = Field(default=30_000, ge=1)
-    """Default deadline of a remote read."""
+    """How long a remote read is retried if its caller set no deadline."""
     segment_lookup_ttl_ms: int = Field(default=2000, ge=0)
     """How long offset-to-segment lookups are cached."""
 
@@ -116,7 +116,7 @@ class ManagerSettings(ServiceSettings):
     """Averaging window of the quotas: `remote.log.manager.copy.quota.window.num` times the window size."""
 
     index_cache_bytes: int = Field(default=1024**3, ge=1)
-    """`remote.log.index.file.cache.total.size.bytes`."""
+    """`remote.log.index.file.cache.total.size.bytes`: maximum size of the cached segment indexes on disk."""
     index_cache_entries: int | None = Field(default=None, ge=1)
     """Maximum files in the index cache; unset: no limit."""
 
@@ -130,15 +130,15 @@ class ManagerSettings(ServiceSettings):
     deletion_failure_topic_name: str = "__remote_segments_to_be_deleted"
     """`remote.log.deletion.failure.topic.name`: topic that lists segments whose deletion is failing."""
     deletion_failure_bootstrap_servers: str | None = None
-    """Kafka brokers of that topic, host:port; unset: failures are logged and retried, and not published."""
+    """Brokers (host:port) that host the topic of failed deletions; unset: failures are logged and retried, but not published."""
     deletion_failure_client_properties: dict[str, SecretStr] = Field(default_factory=dict)
-    """Kafka client properties for those brokers, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
+    """Kafka client properties for the topic of failed deletions, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
     """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
 
     wal_interval_ms: int = Field(default=10_000, ge=1)
-    """Interval at which leaders are asked for their references and released WAL files are deleted."""
+    """Interval at which the manager asks leaders which WAL files they still need, and deletes the others."""
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
     """Interval between listings of the store that find unregistered WAL files; the first runs at startup. Files of coordinated topics are listed at least this often."""
 

@@ -79,7 +79,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.reader.threads",
         ConfigType.INT,
         10,
-        "Maximum concurrent remote reads.",
+        "Maximum concurrent read plans and searches by timestamp.",
         validator=between(1, 1000),
         counts_elsewhere="AQUIFER_MANAGER_READER_THREADS of the manager",
     ),

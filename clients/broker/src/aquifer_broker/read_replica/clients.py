@@ -1,4 +1,4 @@
-"""Clients of the source's services, and of the replica's own metadata service."""
+"""Clients of the source's services, and of the read replica's own metadata service."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing
@@ -36,11 +36,11 @@ _DEADLINE_S: Final = 10.0
 _ALTER_DEADLINE_S: Final = 30.0
 
 LogEnds = dict[tuple[str, int], int]
-"""By topic id and partition."""
+"""Log end offsets by topic id and partition."""
 
 
 class SourceClient:
-    """Asks the source's services, never its brokers."""
+    """The client of the source cluster's metadata service and managers. It never calls the source's brokers."""
 
     def __init__(self, metadata: Channel, managers: Sequence[Channel]) -> None:
         """Each of `managers` leads to one manager, since each knows only its own brokers."""
@@ -80,7 +80,7 @@ class SourceClient:
         return found
 
     async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
-        """As Apache Kafka's brokers last reported them."""
+        """Returns the log end offsets that Apache Kafka's brokers last reported."""
         ends: LogEnds = {}
         stream = call_stream(
             self._kafka.ListKafkaBrokers, ListKafkaBrokersRequest(), deadline_s=_DEADLINE_S
@@ -95,7 +95,7 @@ class SourceClient:
         return ends
 
     async def node_log_ends(self) -> LogEnds:
-        """As the managers last saw them. Partitions without a leader are missing.
+        """Returns the log end offsets that the managers last saw. Partitions without a leader are missing.
 
         Raises:
             AquiferError: No manager responds, so no record can be read either.

@@ -32,17 +32,17 @@ _IDLE_S: Final = 300.0
 
 
 @dataclass(slots=True)
-class _Open:
-    """`end` was read for `found`."""
+class _OpenPartition:
+    """An open partition, with the source's tiered range and the state that was read for that range's end."""
 
     hosted: ReadOnlyPartition
-    found: SourceRange
+    source_range: SourceRange
     end: TieredEnd
     read_s: float
 
 
 class SourcePartitions:
-    """Only open partitions cost anything, here or at the source. The owner enters `loop`, and calls `close`."""
+    """The open partitions; closed ones cost nothing here or at the source. The owner enters `loop` and calls `close`."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class SourcePartitions:
         self._own = own
         self._ends = ends
         self._clock = clock
-        self._open: dict[TopicIdPartition, _Open] = {}
+        self._open: dict[TopicIdPartition, _OpenPartition] = {}
         self._loads: dict[TopicIdPartition, asyncio.Task[None]] = {}
         self._load_slots = asyncio.Semaphore(_CONCURRENT_LOADS)
         self._ranges: RequestBatcher[TopicIdPartition, SourceRange] = RequestBatcher(
@@ -93,8 +93,8 @@ class SourcePartitions:
         info = topic.partition(tip.partition) if topic else None
         return info is not None and info.leader == self._node_id
 
-    def _hosted(self, tip: TopicIdPartition) -> _Open | None:
-        """None also if its topic was removed since."""
+    def _hosted(self, tip: TopicIdPartition) -> _OpenPartition | None:
+        """Returns an open partition, or None if it is closed or its topic was removed."""
         opened = self._open.get(tip)
         is_hosted = opened and opened.hosted is self._partitions.get(tip.topic, tip.partition)
         return opened if is_hosted else None
@@ -105,7 +105,7 @@ class SourcePartitions:
         settled = [(tip, opened) for tip, opened in self._open.items() if tip not in self._loads]
         ranges = await self._source.ranges([tip for tip, _ in settled])
         for (tip, opened), found in zip(settled, ranges, strict=True):
-            if found == opened.found or self._hosted(tip) is not opened:
+            if found == opened.source_range or self._hosted(tip) is not opened:
                 continue
             if found.start_offset > opened.hosted.log.log_start_offset:
                 # Deleted records must not wait for the store.
@@ -141,12 +141,12 @@ class SourcePartitions:
         return task
 
     async def _read(self, tip: TopicIdPartition, found: SourceRange | None) -> None:
-        """After a failure, the next request or the next poll tries again."""
+        """Loads a partition's state from the source. After a failure, the next request or poll tries again."""
         try:
             async with asyncio.timeout(_LOAD_DEADLINE_S):
                 found = found or await self._ranges.answer(tip)
                 opened = self._hosted(tip)
-                if opened is not None and _has_same_end(found, opened.found):
+                if opened is not None and _has_same_end(found, opened.source_range):
                     end = opened.end
                 else:
                     async with self._load_slots:
@@ -161,8 +161,8 @@ class SourcePartitions:
             hosted = self._partitions.host_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
-            opened = self._open[tip] = _Open(hosted, found, end, time.monotonic())
-        opened.found, opened.end = found, end
+            opened = self._open[tip] = _OpenPartition(hosted, found, end, time.monotonic())
+        opened.source_range, opened.end = found, end
         hosted = opened.hosted
         hosted.log.losses.gaps = lambda: found.gaps
         hosted.follow(found.start_offset, end)

@@ -15,14 +15,14 @@ from aquifer_broker.tiering.restore.remote_part import fetch_lineage, fetch_prod
 
 
 class TieredEnds:
-    """Usually costs one lookup, and two indexes of the last segment."""
+    """Reads the state at a partition's tiered end. That usually costs one lookup, and two indexes of the last segment."""
 
     def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
         self._metadata = metadata
         self._storage = storage
 
     async def read(self, tip: TopicIdPartition, found: SourceRange) -> TieredEnd:
-        """Raises `AquiferError` if a service is unavailable, or the last segment is gone or damaged."""
+        """Returns the tiered end. Raises `AquiferError` if a service is unavailable, or the last segment is gone or damaged."""
         start, end = found.start_offset, found.end_offset
         following = [LeaderEpochEntry(found.next_epoch, end)] if found.next_epoch >= 0 else []
         if end <= start:

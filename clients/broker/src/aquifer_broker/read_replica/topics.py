@@ -24,7 +24,10 @@ _VIEW_WAIT_S: Final = 10.0
 
 
 class SourceTopicsFollower:
-    """Acts only on the broker that registered last, so that a rolling change of the pattern takes effect once. The owner enters both loops."""
+    """Creates, grows and removes topics to match the source's. The owner enters both loops.
+
+    Only the broker that registered last acts, so that a rolling change of the pattern takes effect once.
+    """
 
     def __init__(
         self,
@@ -56,7 +59,7 @@ class SourceTopicsFollower:
         return self._view.broker_epoch == max(epochs, default=None)
 
     async def follow(self) -> None:
-        """Brings the topics in line once. While the source cannot say which it has, all stay."""
+        """Matches the topics to the source's once. While the source cannot list its topics, none is removed."""
         if not self._is_in_charge:
             self._is_kafka = self._failure = None
             return
@@ -138,7 +141,7 @@ def _key(tip: TopicIdPartition) -> tuple[str, int]:
 
 
 def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
-    """Keeps each transaction short, since leases wait for it."""
+    """Splits topics into batches, to keep each database transaction short, since leases wait for it."""
     step: list[SourceTopic] = []
     count = 0
     for topic in topics:

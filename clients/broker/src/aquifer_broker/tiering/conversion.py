@@ -1,4 +1,4 @@
-"""A leader's part in converting a topic to a coordinated one: it rolls, has the log tiered and verified, stores its bounds, and reports."""
+"""A leader's part in converting a topic to a coordinated one: rolling the log, having it tiered and verified, and reporting its bounds."""
 
 import asyncio
 from collections import defaultdict
@@ -36,7 +36,7 @@ _POLL_S_PER_PARTITION: Final = 0.0005
 _RETRY_S: Final = 0.5
 _REPEAT_S: Final = 30.0
 _AT_ONCE: Final = 16
-# The segments that a broker looks up once more in each phase. Producers wait for those of the last.
+# How many verified segments a broker looks up again in each phase. In the last phase, producers wait for these lookups.
 _REPEATED_LOOKUPS: Final = 512
 _WORKING: Final = (Phase.TIERING, Phase.SEALED)
 
@@ -46,10 +46,10 @@ class _Task:
     """What one partition has to do in one phase and leader epoch.
 
     Attributes:
-        verification: Shared by the phases from one rest to the next.
+        verification: Shared by the tiering and sealed phases of one attempt.
         target_offset: Where the log was rolled.
-        is_announced: The manager has been told that it can copy up to there.
-        verifying: Ends when the store is known to have the log up to there.
+        is_announced: Whether the manager has been told that it can copy up to the target.
+        verifying: The task that ends when the store is known to have the log up to the target.
         repeat_s: When to report again without news, in case a late request has overwritten the last report.
     """
 
@@ -70,7 +70,7 @@ class _Task:
 
 
 class Conversions:
-    """Follows the phases in the view while its context is open. It keeps nothing that a successor needs."""
+    """Carries out the conversion phases that the cluster view names, while its context is open. A new leader needs none of its state."""
 
     def __init__(
         self,
@@ -158,7 +158,7 @@ class Conversions:
             known = None
         if known and known.conversion == conversion:
             return known
-        # What was seen before a rest, or in a conversion that was cancelled, does not count.
+        # What was verified before a pause between attempts, or in a conversion that was cancelled, does not count.
         begins = conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
         if known is None or begins:
             verification = Verification(replica.log, leader_epoch, self._ports)
@@ -177,11 +177,11 @@ class Conversions:
         return is_same_phase and task.replica.leads_in(task.leader_epoch)
 
     async def _attempt(self, task: _Task) -> Progress | None:
-        """What is new. A partition that fails must not hold up those of other topics."""
+        """Advances one partition, and returns its progress if that has changed. Errors are logged, so that they hold up no other topic."""
         if not task.replica.log.config.is_converting:
             return None  # The log gets its config later than the view, and may still be compacted.
         if task.conversion.phase not in _WORKING:
-            return _at_rest(task)
+            return _idle_progress(task)
         try:
             progress = await self._advance(task)
             is_final = task.conversion.phase is Phase.SEALED and not progress.waits_for
@@ -216,7 +216,7 @@ class Conversions:
         return self._verified(task, target)
 
     def _verified(self, task: _Task, target: int) -> Progress:
-        """The verification runs beside the loop, because a repair can take long."""
+        """Starts or polls the verification, which runs in the background because a repair can take long."""
         verification = task.verification
         if task.verifying is None:
             work = verification.run(target, max_repeated=_REPEATED_LOOKUPS // len(self._tasks))
@@ -229,7 +229,7 @@ class Conversions:
         return _progress(task, waits_for, verification.offset, target)
 
     async def _with_log(self, log: Log, done: Progress) -> Progress:
-        """Adds the state that the journal continues."""
+        """Adds the log's bounds and producer state, from which the coordinator's journal continues."""
         start, end = log.log_start_offset, done.target_offset
         if (epoch := log.last_record_epoch if start < end else -1) is None:
             return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
@@ -274,8 +274,8 @@ class Conversions:
         return True
 
 
-def _at_rest(task: _Task) -> Progress | None:
-    """A compacted topic's conversion can be cancelled only while its leaders say that they have their whole logs."""
+def _idle_progress(task: _Task) -> Progress | None:
+    """In a phase without work, reports whether the leader has its whole log. Only then can a compacted topic's conversion be cancelled."""
     if not task.replica.log.config.compact:
         return None
     progress = _progress(task, Wait.NOTHING, 0, 0)
@@ -296,7 +296,7 @@ def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: i
 
 
 def _snapshot(producers: Sequence[ProducerEntry], now_ms: int | None) -> bytes:
-    """The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell."""
+    """Encodes the producers, stamped with `now_ms` if given: the coordinator expires them by append time, which a record's timestamp may not be."""
     if now_ms is not None:
         producers = [replace(producer, last_timestamp_ms=now_ms) for producer in producers]
     return encode_fields(map(ProducerEntry.snapshot_fields, producers)) if producers else b""

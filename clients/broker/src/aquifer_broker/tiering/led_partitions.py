@@ -47,7 +47,7 @@ class LedPartitions:
     async def pages(
         self, topic: str, cluster_version: int
     ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
-        """Those of one topic, or of all. Other work runs between the pages."""
+        """Yields the offsets and findings of the led partitions of one topic, or of all. Other work runs between the pages."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOADING_S):
                 await self._view.wait_until(
@@ -67,7 +67,7 @@ class LedPartitions:
         yield pb.ListLedOffsetsResponse(findings=map(finding_to_pb, findings))
 
     def diskless_log(self, where: TopicIdPartition) -> WalRecords:
-        """Raises `NotLeaderError` unless the partition is led and loaded."""
+        """Returns a partition's WAL records. Raises `NotLeaderError` unless it is led here and loaded."""
         if (led := self._led(where)) is None:
             raise NotLeaderError(f"broker {self._node_id} does not lead {where} now")
         return led.log.diskless
@@ -151,7 +151,7 @@ def _bounds(led: Partition) -> pb.LedBounds:
 
 
 def _offsets(led: Partition) -> pb.LedOffsets:
-    """Released placeholders may have lost their WAL files, although they are still local."""
+    """Describes a led partition's offsets. Released placeholders count as tiered even while local, because their WAL files may be gone."""
     log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)
     has_lineage = untiered > log.log_start_offset and not log.config.is_coordinated

@@ -46,7 +46,7 @@ def check_topic_unused(view: ClusterView) -> None:
 
 
 class MetadataTopicKeeper:
-    """The first broker creates the topic, possibly alone, so `loop` adds replicas as others join."""
+    """Creates the metadata topic. The first broker may be alone when it does, so `loop` adds replicas as others join."""
 
     def __init__(
         self,

@@ -32,14 +32,14 @@ def plugin_properties(configs: Mapping[str, str], prefix: str) -> dict[str, str]
 
 
 def storage_properties(config: BrokerConfig, cluster_id: str) -> dict[str, str]:
-    """For the RemoteStorageManager."""
+    """Returns the properties of the RemoteStorageManager."""
     properties = plugin_properties(config.storage_manager_configs(cluster_id), STORAGE_PREFIX)
     is_grpc = config.storage_manager_class == GRPC_STORAGE_MANAGER
     return _with_tls(config, properties) if is_grpc else properties
 
 
 def wal_store_properties(config: BrokerConfig, cluster_id: str) -> dict[str, str]:
-    """For the client of WAL files, which follows the storage plugin if that calls the storage service."""
+    """Returns the properties of the WAL client, which are the storage plugin's if that calls the storage service."""
     is_grpc = config.storage_manager_class == GRPC_STORAGE_MANAGER
     return storage_properties(config, cluster_id) if is_grpc else role_tls(config.values)
 
@@ -47,7 +47,7 @@ def wal_store_properties(config: BrokerConfig, cluster_id: str) -> dict[str, str
 def metadata_properties(
     config: BrokerConfig, cluster_id: str, *, uses_metadata_topic: bool
 ) -> dict[str, str]:
-    """For the RemoteLogMetadataManager."""
+    """Returns the properties of the RemoteLogMetadataManager."""
     properties = plugin_properties(config.metadata_manager_configs(cluster_id), METADATA_PREFIX)
     if config.metadata_manager_class == GRPC_METADATA_MANAGER or uses_metadata_topic:
         properties.setdefault("endpoints", ",".join(config.metadata_endpoints))

@@ -54,8 +54,8 @@ class TieringComponents:
 
     Attributes, valid while the context is open:
         remote_log: The remote part of the logs, for the handlers.
-        bootstrap: For followers that are behind their leader's local log.
-        backpressure: On remote reads; None if disabled.
+        bootstrap: Restarts followers that are behind their leader's local log.
+        backpressure: Throttles remote reads; None if disabled.
     """
 
     storage: RemoteStorageManager
@@ -80,16 +80,10 @@ class TieringComponents:
         make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure,
         is_broker_ready: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Nothing is made yet.
+        """Stores the arguments; entering the context creates the components.
 
-        Args:
-            config: The broker's configuration, with remote storage enabled.
-            cluster_id: Passed to the plugin.
-            storage_class: `remote.log.storage.manager.class.name`, imported and checked.
-            metadata_class: `remote.log.metadata.manager.class.name`, likewise.
-            hot: Traffic that has priority over remote reads.
-            released_tails: None if this broker cannot reach WAL files.
-            is_broker_ready: The overall health status of BrokerLogService's port.
+        `hot` is the traffic that has priority over remote reads. `released_tails` is None if this broker cannot reach WAL
+        files. `is_broker_ready` gives the health status of BrokerLogService's port.
         """
         self._config = config
         self._settings = config.read(TieringSettings)
@@ -112,7 +106,7 @@ class TieringComponents:
 
     @property
     def registered(self) -> bool:
-        """Whether the manager knew this broker last time."""
+        """Whether the manager knew this broker at the last call."""
         return self._announcer is not None and self._announcer.registered
 
     @property
@@ -130,7 +124,7 @@ class TieringComponents:
             self._reading.reconfigure(config)
 
     async def __aenter__(self) -> "TieringComponents":
-        """Starts.
+        """Starts the components.
 
         Raises:
             InvalidConfigurationError: The plugin refuses its configuration, or the listener cannot be bound.

@@ -36,7 +36,7 @@ _Key = tuple[str, int]
 
 
 class Surveyor:
-    """Covers every partition of the broker nodes, whichever manager its leader uses."""
+    """Surveys every partition of the broker nodes for the audit, whichever manager its leader uses."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Surveyor:
         self._connect_broker = connect_broker
 
     async def survey(self, name: str) -> Survey:
-        """Of the topic with this name, or of all."""
+        """Gathers the evidence for one topic, or for all topics if the name is empty."""
         known = await self._bounds.known(name)
         cluster = await self._cluster()
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]

@@ -35,11 +35,14 @@ _STORAGE_DEADLINE_S: Final = 2.0
 Key = tuple[str, int]
 """Topic id and partition number."""
 Known = Mapping[Key, tuple[int, KnownBounds]]
-"""Each with its version."""
+"""The last known bounds of each partition, with the version of their record."""
 
 
 class BoundsAudit:
-    """Methods raise `AquiferError` if the metadata service is unavailable. Several audits may run at once."""
+    """Detects logs that start later or end earlier than they did.
+
+    Several audits may run at once. Methods raise `AquiferError` if the metadata service is unavailable.
+    """
 
     def __init__(self, metadata: Channel, storage: Channel | None = None) -> None:
         self._stub = AuditServiceStub(metadata)
@@ -47,7 +50,7 @@ class BoundsAudit:
         self._is_rehearsal = False
 
     async def known(self, topic: str) -> Known | None:
-        """Of a topic name, or of all; None if the metadata service keeps no bounds.
+        """Reads the last known bounds of one topic, or of all. Returns None if the metadata service keeps no bounds.
 
         Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
         """
@@ -72,7 +75,10 @@ class BoundsAudit:
         led: Mapping[Key, LedOffsets],
         stored: Mapping[Key, pb.StoredOffsets],
     ) -> list[Finding]:
-        """Only recorded losses are findings. A start that was declared since `known` was read has another version, and is not recorded."""
+        """Records the bounds that have changed, and returns a finding for each recorded loss.
+
+        If a log start was declared after `known` was read, the record has another version and is left unchanged.
+        """
         changed, lossy = list[pb.KnownBounds](), dict[Key, KnownBounds]()
         older = [
             broker for broker in cluster.brokers if DECLARED_STARTS_FEATURE not in broker.features
@@ -116,7 +122,7 @@ class BoundsAudit:
         ]
 
     async def _is_rehearsal_now(self) -> bool:
-        """A rehearsal lacks the records that only the running cluster's brokers have."""
+        """Whether this is a recovery rehearsal, which is bound to lack the records that only the running cluster's brokers have."""
         if self._storage is not None:
             method = RemoteStorageServiceStub(self._storage).GetCapabilities
             try:
@@ -137,7 +143,7 @@ def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
 def _seen(
     topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None, *, is_declared: bool
 ) -> SeenBounds | None:
-    """None unless the current leader has told its bounds."""
+    """Returns the bounds that the current leader reported, or None if it reported none."""
     if led is None or not led.HasField("bounds"):
         return None
     bounds, epochs = led.bounds, list(led.bounds.latest_epochs)

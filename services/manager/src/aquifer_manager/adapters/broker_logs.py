@@ -132,7 +132,7 @@ class GrpcBrokerLogs:
     async def wal_reports(
         self, partitions: Sequence[TopicIdPartition]
     ) -> AsyncGenerator[WalReport, None]:
-        """The WAL references of those partitions that the broker can report on."""
+        """Yields the WAL references of the partitions that the broker can report on."""
         request = pb.ReportWalReferencesRequest(partitions=map(convert.tip_to_pb, partitions))
         responses = call_stream(self._stub.ReportWalReferences, request)
         async with aclosing(responses):

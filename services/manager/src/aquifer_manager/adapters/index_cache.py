@@ -48,13 +48,7 @@ class DiskIndexCache:
         max_bytes: int,
         max_entries: int | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            directory: parent of the cache directory.
-            max_bytes: total size limit (`remote.log.index.file.cache.total.size.bytes`).
-            max_entries: maximum number of files; None: no limit.
-        """
+        """The cache is a folder in `directory`. `max_entries` limits the number of files; None means no limit."""
         self._storage = storage
         self._directory = directory / _DIRECTORY_NAME
         self._max_bytes = max_bytes

@@ -32,7 +32,7 @@ _CLEANUP_INTERVAL_S: Final = 3600.0
 
 
 class ManifestWriter:
-    """Exports when the cluster changes, and every `interval_s` for group offsets. Several writers may run at once."""
+    """Writes the manifest when the cluster changes, and every `interval_s` for group offsets. Several writers may run at once."""
 
     def __init__(
         self, metadata: Channel, storage: Channel, *, clock: Clock, interval_s: float
@@ -51,7 +51,7 @@ class ManifestWriter:
         self._written: tuple[int, bytes] | None = None
 
     async def write_if_due(self) -> None:
-        """Runs one check.
+        """Writes the manifest if the cluster has changed or the interval has passed.
 
         Raises:
             AquiferError: A service is unavailable, or the database is older than the stored manifest.
@@ -98,7 +98,10 @@ class ManifestWriter:
             await self._delete_hand_overs(cluster_id, first.settled_version)
 
     async def _delete_hand_overs(self, cluster_id: str, settled_version: int) -> None:
-        """Deletes the hand-overs that were obsolete an interval ago. A replica of the bucket may get a deletion before a manifest."""
+        """Deletes the conversions' hand-over objects that were already obsolete one cleanup interval ago.
+
+        The delay is needed because a replica of the bucket may receive a deletion before the manifest that allows it.
+        """
         self._cleanup_due_s = self._clock.monotonic_s() + _CLEANUP_INTERVAL_S
         (earlier_id, version), self._settled = self._settled, (cluster_id, settled_version)
         if earlier_id == cluster_id:
@@ -123,7 +126,7 @@ class ManifestWriter:
         logger.debug("cluster_manifest_written", sequence=first.sequence, size_bytes=len(data))
 
     async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:
-        """For a storage service that has no metadata endpoint, and so cannot do this itself."""
+        """Admits a new cluster to the store on behalf of a storage service that has no metadata endpoint."""
         if (await call_unary(self._store.DescribeOwner, DescribeOwnerRequest())).is_new:
             storage = await call_unary(
                 RemoteStorageServiceStub(self._storage).GetCapabilities, GetCapabilitiesRequest()
@@ -133,7 +136,7 @@ class ManifestWriter:
                 await call_unary(self._store.AdmitNewCluster, request)
 
     async def _await_mirror(self, cluster_id: str, sequence: int) -> None:
-        """A rebuild must not restore the group offsets of a transaction without its markers."""
+        """Waits until the journal is mirrored up to `sequence`, so that no rebuild restores a transaction's group offsets without its markers."""
         mirror = GrpcJournalMirror(self._storage, cluster_id)
         for wait_s in _MIRROR_WAITS_S:
             if not sequence or any(

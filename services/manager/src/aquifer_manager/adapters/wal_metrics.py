@@ -25,7 +25,7 @@ def observe_wal(manager: WalFileManager, epochs: EpochCollector) -> None:
 def wal_values(
     manager: WalFileManager, summary: WalSummary, epochs: EpochCollector
 ) -> dict[str, float]:
-    """By metric name."""
+    """Returns the current value of each WAL metric, by its name."""
     return {
         semconv.WAL_FILES.name: summary.files + epochs.files,
         semconv.WAL_BYTES.name: summary.size_bytes + epochs.size_bytes,

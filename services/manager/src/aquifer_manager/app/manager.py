@@ -90,7 +90,7 @@ async def serve(settings: ManagerSettings) -> None:
 class Manager:
     """A running manager service: the composition root, as an async context manager.
 
-    It is ready as soon as it listens: announcements are taken and reads refused with UNAVAILABLE while
+    It is ready as soon as it listens. It accepts announcements and refuses reads with UNAVAILABLE while
     metadata or storage is down, so that brokers never wait for those.
     """
 
@@ -106,14 +106,7 @@ class Manager:
         metadata: RemoteLogMetadataManager | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: a configured plugin that the caller closes; None loads the class in the
-                settings.
-            metadata: likewise.
-            clock: None uses the system clock.
-        """
+        """`storage` and `metadata` are configured plugins that the caller closes. By default the settings' classes are loaded."""
         self._settings = settings
         self._storage = storage
         self._metadata = metadata
@@ -263,7 +256,7 @@ class Manager:
         await stack.enter_async_context(self.server)
 
     async def _check_clock(self, stack: AsyncExitStack) -> None:
-        """Nothing expires until the metadata service has told the time. Another plugin tells none."""
+        """Checks the clock against the metadata service's; nothing expires until that has told the time. Other metadata plugins tell none."""
         if self._metadata or not self._settings.metadata.is_grpc:
             logger.info("clock_check_disabled", requires="the metadata service")
             return
@@ -366,7 +359,7 @@ class Manager:
 
 
 async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
-    """Skips a run while a service of an older release lacks its RPCs."""
+    """Runs `body`, unless a service that is not upgraded yet lacks its RPCs."""
     try:
         await body()
     except AquiferError as error:

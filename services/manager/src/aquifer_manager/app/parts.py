@@ -54,7 +54,7 @@ _CONFIRMED_INTERVALS = 3
 _CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
 _REWRITE_TIMEOUT_S = 24 * 3600.0
-"""A round of compaction reads a whole partition. Each of its calls has a deadline."""
+"""The timeout is long because one compaction pass reads a whole partition. Each of its calls has its own deadline."""
 
 
 class PartsFactory:
@@ -75,15 +75,7 @@ class PartsFactory:
         require_store: Callable[[], Awaitable[None]] | None = None,
         declare_starts: DeclareStarts | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: configured.
-            metadata: configured.
-            brokers: broker connections, configured here with the expected requests.
-            require_store: raises if storage uses the wrong store.
-            declare_starts: tells the audit of the log starts that retention raises.
-        """
+        """`require_store` raises if storage uses the wrong store. `declare_starts` tells the audit which log starts retention raises."""
         self._settings = settings
         self._storage = storage
         self._metadata = metadata

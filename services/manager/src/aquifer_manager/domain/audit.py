@@ -18,7 +18,7 @@ logger = structlog.get_logger(__name__)
 
 AUDIT_INTERVAL_S: Final = 30.0
 _SMALL_CLUSTER: Final = 2_000
-"""Partitions up to which a request waits for a new audit."""
+"""With up to this many partitions, a request waits for a new audit instead of getting the last report."""
 _MAX_WAITING: Final = 1_000
 
 FindingSource = Callable[[], Sequence[Finding]]
@@ -43,7 +43,7 @@ class AuditReport:
 
 
 class Audits:
-    """Methods raise `AquiferError` if the metadata service is unavailable."""
+    """Runs audits and keeps the last report. Methods raise `AquiferError` if the metadata service is unavailable."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class Audits:
         return [report] * len(callers)
 
     async def _audit(self, topic: str) -> AuditReport:
-        """Sources are read one after the other, and retention goes on meanwhile. Only what is missing twice is missing."""
+        """Audits one topic, or all. Offsets count as missing only if two surveys lack them, because retention runs during a survey."""
         started_s = self._clock.monotonic_s()
         survey = await self._survey(topic)
         if failed := await asyncio.to_thread(_failures, survey):

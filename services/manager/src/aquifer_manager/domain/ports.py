@@ -80,7 +80,7 @@ class IndexSource(Protocol):
 
 
 def segment_attributes(segment: RemoteLogSegmentMetadata) -> dict[str, int | str]:
-    """What a span says about a segment."""
+    """Returns the attributes that describe a segment in a span."""
     return {
         "segment_id": str(segment.segment_id.id),
         "start_offset": segment.start_offset,
@@ -107,7 +107,7 @@ class Telemetry(Protocol):
     ) -> AbstractContextManager[None]:
         """A span around the block; an exception marks it as failed.
 
-        With the attribute `routine` it is exported only then, and spans opened inside it start traces of their own.
+        With the attribute `routine` it is exported only if it fails, and spans opened inside it start traces of their own.
         """
         ...
 

@@ -16,12 +16,7 @@ class ByteQuota:
         clock: Clock,
         window_s: float = 1.0,
     ) -> None:
-        """Starts with a full bucket.
-
-        Args:
-            bytes_per_second: None: no limit.
-            window_s: bucket capacity, in seconds at the full rate.
-        """
+        """Starts with a full bucket, which holds `window_s` seconds at the full rate. A rate of None means no limit."""
         self._bucket = TokenBucket(bytes_per_second, burst_s=window_s, now_s=clock.monotonic_s)
         self._reason = reason
 
@@ -32,7 +27,7 @@ class ByteQuota:
 
     @property
     def bytes_per_second(self) -> float | None:
-        """None: no limit."""
+        """The rate, or None without a limit."""
         return self._bucket.rate
 
     def set_rate(self, bytes_per_second: int | None) -> None:

@@ -55,7 +55,7 @@ class ManagerParts:
 
 
 class RemoteLogManager:
-    """Returns announcements at once: they register and schedule, and never wait for remote storage.
+    """Handles brokers' announcements and operators' requests. An announcement only registers and schedules, and never waits for storage.
 
     Only the deletion of partitions waits for metadata, since it would be lost otherwise.
     """
@@ -85,8 +85,7 @@ class RemoteLogManager:
     def heartbeat(
         self, broker_id: int, incarnation: str, rolled: Sequence[TopicIdPartition]
     ) -> int:
-        """Renews a lease; partitions with rolled segments are due for copying. Returns the length
-        of the lease in ms.
+        """Renews a lease and returns its length in ms. Partitions with rolled segments become due for copying.
 
         Raises:
             RemoteResourceNotFoundError: not registered here (BROKER_NOT_FOUND).
@@ -159,7 +158,7 @@ class RemoteLogManager:
         )
 
     def delete_records(self, tip: TopicIdPartition) -> None:
-        """The log start was raised: cleaning is due at once, and this does not wait for it."""
+        """Makes expiration due at once after a log start was raised, and does not wait for it."""
         self._scheduler.due_now([TaskKey(tip, TaskType.EXPIRATION)])
 
     async def scrub(

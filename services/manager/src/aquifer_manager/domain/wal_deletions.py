@@ -25,14 +25,14 @@ class _Failure(NamedTuple):
 
 
 class Deletions(Generic[_N]):
-    """The deletions of one kind of object. One that cannot be deleted delays no other."""
+    """Deletes one kind of object. An object that cannot be deleted delays no other."""
 
     def __init__(self, kind: str) -> None:
         """`kind` names the objects in the plural."""
         self._kind = kind
         self._passes = 0
         self._failed: dict[_N, _Failure] = {}
-        """Least recently tried first."""
+        """The objects whose last deletion failed, least recently tried first."""
 
     @property
     def undeletable(self) -> int:
@@ -40,7 +40,7 @@ class Deletions(Generic[_N]):
         return len(self._failed)
 
     def findings(self) -> list[Finding]:
-        """One, if objects have stayed for several passes."""
+        """Returns a finding if objects have resisted deletion for several passes."""
         latest = self._passes - _REPORTED_AFTER_PASSES
         kept = [failure for failure in self._failed.values() if failure.first_pass <= latest]
         if not kept:
@@ -60,7 +60,7 @@ class Deletions(Generic[_N]):
     async def run(self, names: Sequence[_N], delete: Delete[_N]) -> None:
         """Makes one pass over all objects that should go.
 
-        Those that failed before come last, and only while some of them go. A bucket that locks every
+        Objects that failed before come last, until a batch of them fails entirely. A bucket that locks every
         object therefore costs one more request per pass, however many it holds.
 
         Raises:
@@ -82,7 +82,7 @@ class Deletions(Generic[_N]):
                 return
 
     async def _send(self, batch: Sequence[_N], delete: Delete[_N]) -> int:
-        """Returns how many were deleted."""
+        """Deletes one batch, notes the failures, and returns how many objects were deleted."""
         causes = await delete(batch)
         if new := [cause for name, cause in causes.items() if name not in self._failed]:
             logger.warning("wal_deletion_failed", kind=self._kind, objects=len(new), error=new[0])

@@ -1,4 +1,4 @@
-"""Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6)."""
+"""Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6 of docs/internals/coordinator.md)."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,27 +18,27 @@ logger = structlog.get_logger(__name__)
 _LISTED_PER_S: Final = 100
 """Spaces the listings, so that their average cost does not grow with the cluster."""
 _UNCHANGED_PAUSE_S: Final = 60.0
-"""Nothing more can be deleted then, but uploads continue and must be counted."""
+"""The pause between listings while the epochs in use are unchanged. Nothing more can be deleted, but new uploads must be counted."""
 
 
 class ListedFiles(Protocol):
     """The WAL files of one namespace."""
 
     async def scan(self) -> Sequence[WalFile]:
-        """Lists them."""
+        """Lists the files."""
 
     async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
-        """Deletes some, and returns the cause for each that is left. Idempotent."""
+        """Deletes files, and returns the cause for each that is left. Idempotent."""
 
 
 class ListedMirror(Protocol):
     """The mirror objects of one cluster."""
 
     async def objects(self) -> Sequence[MirrorObject]:
-        """Lists them."""
+        """Lists the objects."""
 
     async def delete_each(self, names: Sequence[MirrorObject]) -> Mapping[MirrorObject, str]:
-        """Deletes some, and returns the cause for each that is left. Idempotent."""
+        """Deletes objects, and returns the cause for each that is left. Idempotent."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -53,7 +53,7 @@ class _Listing:
 
 
 class EpochCollector:
-    """Needs no record of the files, so it also finds those that were never committed or arrived late.
+    """Deletes the objects of unused epochs. It lists the store, so it also finds files that were never committed or arrived late.
 
     Several managers can run one each. The storage service refuses the deletions if it is read-only, has
     another store, or the cluster belongs to another database.
@@ -82,7 +82,7 @@ class EpochCollector:
 
     @property
     def oldest_age_ms(self) -> int:
-        """Like `files` and `size_bytes`, it covers the listed files that are not deleted yet; 0 without any."""
+        """The age of the oldest listed file that is not deleted yet, or 0 without one."""
         return 0 if self._oldest_ms is None else max(0, self._clock.now_ms() - self._oldest_ms)
 
     async def collect(self) -> None:

@@ -55,7 +55,7 @@ class WalFileManager:
     """Deletes the WAL files that no partition needs.
 
     Attributes:
-        summary: As of the last sweep; None before the first.
+        summary: The catalog's totals at the last sweep; None before the first.
         unreadable_files: Unregistered files whose footer the last scan could not parse. They are kept.
     """
 
@@ -91,7 +91,7 @@ class WalFileManager:
         self.unreadable_files = sum(await gather_all(readers))
 
     async def _record(self, store: StoredWal, files: Iterator[WalFile]) -> int:
-        """Returns how many were unreadable."""
+        """Adds files to the catalog with the partitions in their footers. Returns how many footers were unreadable."""
         unreadable = 0
         for file in files:
             try:

@@ -1,4 +1,4 @@
-"""Explanations -> messages of `aquifer.manager.v1`."""
+"""Converts explanations to messages of `aquifer.manager.v1`."""
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 
@@ -6,7 +6,7 @@ from aquifer_manager.domain.explain.reasons import Explanation
 
 
 def explanation_to_pb(explanation: Explanation) -> pb.Explanation:
-    """A response to its message."""
+    """Converts an explanation to its message."""
     segment_id = explanation.segment_id
     return pb.Explanation(
         question=pb.WhyQuestion.ValueType(explanation.question.value),

@@ -40,13 +40,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         default_timeout_s: float,
         uses_metadata_topic: bool = False,
     ) -> None:
-        """Initialize.
-
-        Args:
-            incarnation: this process's incarnation id.
-            default_timeout_s: for callers that gave no deadline.
-            uses_metadata_topic: brokers that differ in this cannot register.
-        """
+        """`default_timeout_s` applies to callers without a deadline. A broker can register only if it agrees on `uses_metadata_topic`."""
         self._manager = manager
         self._fetches = fetches
         self._timestamps = timestamps

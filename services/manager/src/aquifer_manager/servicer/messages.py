@@ -1,4 +1,4 @@
-"""Domain values of the manager <-> messages of `aquifer.manager.v1`."""
+"""Converts between the manager's domain values and the messages of `aquifer.manager.v1`."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -35,7 +35,7 @@ def tip_of(request: _OfPartition) -> TopicIdPartition:
 
 
 def fetch_request_from_pb(message: pb.FetchRequest | pb.PlanFetchRequest) -> FetchRequest:
-    """A fetch from its message."""
+    """Converts a fetch request from its message."""
     return FetchRequest(
         topic_id_partition=convert.tip_from_pb(message.topic_id_partition),
         leader_epoch=message.leader_epoch,
@@ -61,7 +61,7 @@ def plan_request_from_pb(message: pb.PlanFetchRequest) -> FetchRequest:
 
 
 def timestamp_query_from_pb(message: pb.FindOffsetForTimestampRequest) -> TimestampQuery:
-    """A search by time from its message."""
+    """Converts a search by timestamp from its message."""
     return TimestampQuery(
         topic_id_partition=convert.tip_from_pb(message.topic_id_partition),
         lineage=convert.lineage_from_pb(message.lineage),
@@ -72,7 +72,7 @@ def timestamp_query_from_pb(message: pb.FindOffsetForTimestampRequest) -> Timest
 
 
 def found_offset_to_pb(found: FoundOffset | None) -> pb.FindOffsetForTimestampResponse:
-    """A record found by time, or none, to its message."""
+    """Converts the result of a search by timestamp to its message."""
     if found is None:
         return pb.FindOffsetForTimestampResponse(timestamp_ms=-1, leader_epoch=-1)
     return pb.FindOffsetForTimestampResponse(
@@ -81,7 +81,7 @@ def found_offset_to_pb(found: FoundOffset | None) -> pb.FindOffsetForTimestampRe
 
 
 def task_type_from_pb(number: int) -> TaskType:
-    """A kind of task from its enum.
+    """Converts a task type from its enum value.
 
     Raises:
         InvalidRequestError: unspecified or unknown.
@@ -120,7 +120,7 @@ def action_to_pb(action: TaskAction) -> pb.TaskAction:
 
 
 def view_to_pb(view: PartitionView) -> pb.PartitionState:
-    """State of a partition to its message."""
+    """Converts a partition's state to its message."""
     return pb.PartitionState(
         topic_id_partition=convert.tip_to_pb(view.topic_id_partition),
         leader_broker_id=view.leader_broker_id,
@@ -154,7 +154,7 @@ def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionStat
 def up_to_date_pages(
     partitions: Sequence[RegisteredPartition],
 ) -> Iterator[pb.ListPartitionsResponse]:
-    """Large ones, because on a busy manager each message waits for a turn of the event loop."""
+    """Yields the up-to-date partitions in large messages, because on a busy manager each message waits for a turn of the event loop."""
     for start in range(0, len(partitions), _UP_TO_DATE_PER_MESSAGE):
         page = pb.ListPartitionsResponse()
         for partition in partitions[start : start + _UP_TO_DATE_PER_MESSAGE]:

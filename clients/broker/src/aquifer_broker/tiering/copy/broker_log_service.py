@@ -31,7 +31,7 @@ WalReports = Callable[[Sequence[TopicIdPartition]], Awaitable[list[WalReport]]]
 
 
 async def _no_reports(_: Sequence[TopicIdPartition]) -> list[WalReport]:
-    """A broker without access to WAL files stays silent, which keeps them."""
+    """Reports nothing, so that the manager keeps the WAL files. A broker without access to them uses this."""
     return []
 
 
@@ -48,7 +48,7 @@ class BrokerLogs:
         storage: RemoteStorageManager,
         diskless_segment_ms: int | None = None,
     ) -> None:
-        """`hosted`: The partition with exactly this topic id, if it is hosted here."""
+        """`hosted` returns the partition with exactly this topic id, if it is hosted here."""
         self._hosted = hosted
         self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
@@ -93,7 +93,7 @@ class BrokerLogs:
     async def declare_start(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> None:
-        """Declares a log start for a manager of an earlier release, which gives no reasons. Raises as `update_remote_offsets`."""
+        """Declares a log start to the audit for a manager of 0.4.0 or earlier, which does not. Raises as `update_remote_offsets`."""
         log = self._current(topic_id_partition, leader_epoch).log
         await self.declare_starts([(topic_id_partition, min(offset, log.high_watermark))])
 

@@ -27,7 +27,7 @@ class LogUsages:
         self.cache: WalCache | None = None
 
     def reconfigure(self, settings: DisklessSettings) -> None:
-        """Takes the limits to report."""
+        """Sets the WAL limits that responses report."""
         self._wal_limits = pb.WalLimits(
             puts_per_second=settings.puts_per_s,
             file_bytes=settings.file_bytes,
@@ -51,7 +51,7 @@ class LogUsages:
             await asyncio.sleep(0)
 
     def _cached_share(self) -> float:
-        """The cache's files mix partitions, so they are divided by the sizes of the diskless segments."""
+        """Returns the cached bytes per byte of diskless segments. It is an average, because the cache's files mix partitions."""
         if self.cache is None or not self.cache.size_bytes:
             return 0
         return self.cache.size_bytes / max(

@@ -59,8 +59,8 @@ class Verification:
     """The verification of one log in one leader epoch.
 
     Attributes:
-        offset: How far the present pass has got, or the first offset that is lost.
-        is_lost: Neither the store nor the leader has that offset.
+        offset: The offset that the current pass has reached, or the first offset that is lost.
+        is_lost: Whether neither the store nor the leader has that offset.
     """
 
     def __init__(self, log: PartitionLog, leader_epoch: int, ports: VerificationPorts) -> None:
@@ -101,7 +101,7 @@ class Verification:
         log = self._log
         if log.lacks_leader_epochs:
             return False
-        good, bad = await self._sort(await self._list(from_offset, end_offset))
+        good, bad = await self._classify(await self._list(from_offset, end_offset))
         accepted = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         wanted = range(max(from_offset, log.log_start_offset), end_offset)
         missing = without([wanted], [*accepted, *(listed.offsets for listed in good)])
@@ -144,20 +144,20 @@ class Verification:
         )
         return [candidate for candidate in listed if candidate.offsets]
 
-    async def _sort(self, listed: Sequence[_Listed]) -> tuple[list[_Listed], list[_Listed]]:
-        """The segments that count, and the others."""
+    async def _classify(self, listed: Sequence[_Listed]) -> tuple[list[_Listed], list[_Listed]]:
+        """Splits segments into those that are verified to hold the leader's records, and the others."""
         good: list[_Listed] = []
         bad: list[_Listed] = []
         for start in range(0, len(listed), _AT_ONCE):
             some = listed[start : start + _AT_ONCE]
-            results = await gather_all(map(self._counts, some))
-            for candidate, counts in zip(some, results, strict=True):
-                (good if counts else bad).append(candidate)
+            results = await gather_all(map(self._is_intact, some))
+            for candidate, is_intact in zip(some, results, strict=True):
+                (good if is_intact else bad).append(candidate)
             if not (bad or self.is_lost):
                 self.offset = max(self.offset, some[-1].offsets.start)
         return good, bad
 
-    async def _counts(self, listed: _Listed) -> bool:
+    async def _is_intact(self, listed: _Listed) -> bool:
         if _differs(self._log, listed):
             return False
         try:

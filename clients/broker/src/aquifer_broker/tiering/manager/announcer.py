@@ -42,10 +42,10 @@ class Announcer:
         hosted: Callable[[Collection[TopicIdPartition] | None], Iterable[PartitionRole]],
         delete_when_stopped: Callable[[PartitionRole], bool],
     ) -> None:
-        """Initialize.
+        """Initializes an announcer that has not registered yet.
 
         Args:
-            broker_log_address: `host:port` of this broker's BrokerLogService, asked for when registering.
+            broker_log_address: `host:port` of this broker's BrokerLogService, read at each registration.
             hosted: The tiered partitions of this broker at the moment, among the given ones or (None) all.
             delete_when_stopped: Whether the remote data of an announced partition is deleted,
                 because its tiering ended (`remote.log.delete.on.disable`).
@@ -73,7 +73,7 @@ class Announcer:
 
     @property
     def registered(self) -> bool:
-        """Whether the manager knew this broker last time."""
+        """Whether the manager knew this broker at the last call."""
         return self._registration is not None
 
     def changed(self, topic_id_partition: TopicIdPartition | None = None) -> None:
@@ -107,7 +107,7 @@ class Announcer:
     def log_start_raised(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, log_start_offset: int
     ) -> None:
-        """The log start was raised: the manager cleans up below it."""
+        """Reports a raised log start, so that the manager deletes the segments below it."""
         self._log_starts[topic_id_partition] = (leader_epoch, log_start_offset)
         self.loop.wake()
 

@@ -91,7 +91,7 @@ class ManagerClient:
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
         )
-        # A manager of an earlier release does not check.
+        # A manager of 0.1.0 does not check this itself.
         check_same_backend(
             broker_uses_topic=self._uses_metadata_topic,
             manager_uses_topic=answer.uses_metadata_topic,
@@ -254,10 +254,9 @@ class ManagerClient:
     async def plan_fetch(
         self, request: RemoteFetch, deadline_s: float, *, reach_bytes: int = 0, fresh: bool = False
     ) -> FetchPlan:
-        """The plan alone.
+        """Asks for a fetch's plan without its records.
 
         Args:
-            deadline_s: for the response.
             reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
             fresh: bypass caches, because an earlier plan named a missing segment.
 

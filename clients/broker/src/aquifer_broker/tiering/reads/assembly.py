@@ -45,7 +45,7 @@ class RemoteReading:
         *,
         backpressure: ReadBackpressure | None = None,
     ) -> None:
-        """`running` cancels the reads in flight."""
+        """Closing `running` cancels the reads in flight."""
         settings = config.read(_Settings)
         self._manager = manager
         self._metadata = metadata
@@ -67,7 +67,7 @@ class RemoteReading:
         running.push_async_callback(self._outcomes.close)
 
     def remote_log(self, announcer: Announcer | None) -> TieredRemoteLog:
-        """What the handlers use."""
+        """Returns the remote log that the request handlers read."""
         return TieredRemoteLog(
             self._manager,
             self._reads,

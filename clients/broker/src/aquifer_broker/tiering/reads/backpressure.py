@@ -54,14 +54,7 @@ class ReadBackpressure:
         delay_s: Callable[[], Awaitable[float]] = _loop_delay_s,
         cheap_bytes_per_s: float = CHEAP_BYTES_PER_S,
     ) -> None:
-        """Initialize.
-
-        Args:
-            target_s: Target for the 90th percentile of the loop delay.
-            hot: The traffic that has priority.
-            delay_s: Measures the event loop lag.
-            cheap_bytes_per_s: Cold throughput below which reads are not throttled.
-        """
+        """`target_s` and `cheap_bytes_per_s` go to `ReadLimit`. `hot` is the traffic with priority, and `delay_s` measures the loop's lag."""
         self._hot = hot
         self._delay_s = delay_s
         self._limit = ReadLimit(

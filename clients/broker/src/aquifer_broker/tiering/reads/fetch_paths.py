@@ -53,7 +53,7 @@ class FetchPath(Protocol):
 
 
 class ManagerFetchPath:
-    """The manager plans, reads and streams: one connection, one more hop for the bytes."""
+    """Has the manager plan, read and stream the records. That needs one connection, but the bytes take one more hop."""
 
     def __init__(self, manager: ManagerClient) -> None:
         self._manager = manager
@@ -78,7 +78,7 @@ class ManagerFetchPath:
 
 
 class DirectFetchPath:
-    """The manager plans, the broker reads from the RemoteStorageManager itself: one hop less for the bytes."""
+    """Has the manager plan a read, and reads the records from the RemoteStorageManager directly."""
 
     def __init__(self, manager: ManagerClient, storage: RemoteStorageManager) -> None:
         self._manager = manager
@@ -144,7 +144,7 @@ async def _read_plan(reader: PlanReader, plan: FetchPlan, request: RemoteFetch) 
 async def pieces_until(
     pieces: Sequence[bytes | memoryview], last_offset: int
 ) -> list[bytes | memoryview]:
-    """The batches of a read that end at or below an offset."""
+    """Returns the batches of a read that end at or below an offset."""
 
     async def stream() -> AsyncIterator[bytes | memoryview]:
         for piece in pieces:

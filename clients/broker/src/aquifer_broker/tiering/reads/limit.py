@@ -50,13 +50,7 @@ class ReadLimit:
     def __init__(
         self, *, max_reads: int, target_s: float, cheap_bytes_per_s: float = CHEAP_BYTES_PER_S
     ) -> None:
-        """Initialize.
-
-        Args:
-            max_reads: Maximum concurrent reads, at least 1.
-            target_s: Target for the 90th percentile of the loop delay.
-            cheap_bytes_per_s: See `CHEAP_BYTES_PER_S`.
-        """
+        """`max_reads` is at least 1. `target_s` is the target for the 90th percentile of the event loop's delay."""
         self._cheap_bytes_per_s = cheap_bytes_per_s
         self.value = max_reads
         self._max_reads = max_reads

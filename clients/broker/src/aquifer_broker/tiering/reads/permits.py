@@ -77,13 +77,7 @@ class ReadPermits(WeightedSemaphore):
         on_used: Callable[[], None] = lambda: None,
         linger_s: float = _LINGER_S,
     ) -> None:
-        """Initialize.
-
-        Args:
-            limit: Returns the current number of permits, at least 1.
-            on_used: Called whenever a permit is acquired.
-            linger_s: How long a permit is kept for an idle reader.
-        """
+        """`limit` returns the current number of permits, at least 1. `on_used` is called for each permit that is acquired."""
         super().__init__(math.inf)  # `_fits` applies the adaptive limit
         self.linger_s = linger_s
         self.peak_used = 0

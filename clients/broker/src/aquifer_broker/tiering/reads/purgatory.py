@@ -188,7 +188,7 @@ class RemoteReads:
         return replace(request, rest_bytes=rest_bytes)
 
     def _prioritize(self, wanted: _Read) -> None:
-        """A reader that waits for this read will not collect its completed reads until this one is done."""
+        """Releases the permits of a reader's completed reads, because it will not collect them until the wanted read is done."""
         for read in self._reads:
             if read.reader is wanted.reader and read.task.done():
                 read.permit.release()

@@ -14,7 +14,7 @@ from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 _WINDOW_S: Final = 11.0
 """Kafka's default quota window: the most unused time that a later burst makes up for."""
 _MAX_THROTTLE_MS: Final = 500
-"""A throttled client also holds back its reads of local partitions, and must notice a raised limit."""
+"""The longest throttle. A throttled client also holds back its reads of local partitions, and must notice a raised limit."""
 
 
 class RateLimitedFetchPath:
@@ -25,7 +25,7 @@ class RateLimitedFetchPath:
         self._bucket = TokenBucket(None, burst_s=_WINDOW_S, now_s=now_s)
 
     def set_rate(self, bytes_per_second: int | None) -> None:
-        """Bytes that are not paid off yet are paid at the new rate; None removes the limit."""
+        """Changes the rate, also for the bytes that are not paid off yet. None removes the limit."""
         self._bucket.set_rate(bytes_per_second)
 
     def allows_read_ahead(self, size_bytes: int) -> bool:

@@ -38,11 +38,7 @@ class RecordRun:
     """Whole record batches, split into arbitrary pieces that are never joined, to avoid copying."""
 
     def __init__(self, fetch_offset: int, pieces: Sequence[Piece]) -> None:
-        """Walks the batches once.
-
-        Args:
-            fetch_offset: first offset that may be asked for.
-            pieces: the bytes, in order, without empty ones.
+        """Indexes the batches. `pieces` are in order and not empty, and `fetch_offset` is the first offset that may be asked for.
 
         Raises:
             CorruptRecordError: the bytes are not whole batches.
@@ -65,7 +61,7 @@ class RecordRun:
         self.end_offset = end_offset
 
     def part(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> RunPart:
-        """Batches from the one that holds an offset, or the next, as many as fit; with `min_one_batch` one at least."""
+        """Returns the batches that fit in `max_bytes`, from the first that reaches an offset. With `min_one_batch` there is at least one."""
         start = self._position_of(fetch_offset)
         limit = start + max_bytes
         if limit >= self.size_bytes:

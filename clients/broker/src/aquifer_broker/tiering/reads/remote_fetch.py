@@ -9,7 +9,7 @@ from aquifer_core.segment import IsolationLevel
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoteFetch:
-    """A read of the cold part. `leader_epoch` is the lineage's for the offset, `lineage` the leader's epochs.
+    """A remote read. `lineage` has the leader's epochs, and `leader_epoch` is the one that holds `fetch_offset`.
 
     Attributes:
         local_log_start_offset: start of the local log. A read made with another value may lack

@@ -162,7 +162,7 @@ class TieredRemoteLog:
                 return read
 
     async def _read(self, request: RemoteReadRequest) -> ReadRecords:
-        """Also tries the next leader epoch, whose start is only a guess if a segment was missing when the lineage was restored.
+        """Reads in the offset's leader epoch, and then in the next, whose start is a guess if the lineage was restored without a segment.
 
         An epoch has one start, so a segment that has an earlier offset in it is of the same lineage.
         """
@@ -229,7 +229,7 @@ class TieredRemoteLog:
         return sorted(timestamps, reverse=True)
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
-        """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
+        """Schedules the remote cleanup after DeleteRecords has moved the log start, and does not wait for it."""
         assert self._announcer is not None
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
@@ -250,7 +250,7 @@ def _split_after_empty_batches(pieces: Sequence[Piece]) -> tuple[RecordBatch, Se
 
 
 def _without_records(request: RemoteReadRequest, empty: RecordBatch | None) -> RemoteRead:
-    """No records follow below the bound. The last empty batch takes the consumer's position there."""
+    """Returns a read without records. Its last empty batch moves the consumer's position past the offsets that were read."""
     records = b"" if empty is None else bytes(empty.data)
     return RemoteRead(
         records=records if request.min_one_batch or len(records) <= request.max_bytes else b"",
@@ -259,7 +259,7 @@ def _without_records(request: RemoteReadRequest, empty: RecordBatch | None) -> R
 
 
 async def _read_after_gap(request: RemoteReadRequest, empty: RecordBatch | None) -> RemoteRead:
-    """No remote records are left at or after the offset: the next ones are the first of the local log."""
+    """Reads the start of the local log, because no remote records are left at or after the offset."""
     log = request.log
     read = await log.read(
         max(log.local_log_start_offset, 0 if empty is None else empty.next_offset),

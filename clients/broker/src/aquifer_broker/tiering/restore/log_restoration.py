@@ -46,7 +46,7 @@ class LogRestoration:
         self._storage = storage
 
     async def final_remote_part(self, awaited: AwaitedLog) -> RemotePart:
-        """Fences older leaders, so that nothing is added to the result. Needs only metadata. Idempotent.
+        """Fences older leaders and returns the remote part, to which nothing can then be added. Needs only metadata. Idempotent.
 
         Raises:
             RemoteStorageUnavailableError: Metadata does not respond, or this broker has yet to get a
@@ -177,12 +177,12 @@ class LogRestoration:
         )
 
     def _is_lost(self, log: Log, offset: int) -> bool:
-        """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not its copy waits."""
+        """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not this log waits."""
         is_final = log.config.is_coordinated and not self._metadata.uses_metadata_topic
         return is_final or log.losses.gap_at(offset) is not None
 
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
-        """A log start above the log's end must not empty it if the log has records of a later leader than the one that recorded it."""
+        """Ignores a recorded log start above the log's end if the log has records of a later leader than the one that recorded it."""
         last_epoch = log.last_record_epoch
         if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
             return remote

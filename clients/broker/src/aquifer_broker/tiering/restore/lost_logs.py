@@ -45,13 +45,7 @@ class LostLogs:
         completed: Callable[[], None],
         released_tails: ReleasedTails | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: Provides their leader epochs and producer snapshots.
-            completed: Called when a hosted log has all its leader epochs; must not block.
-            released_tails: None if this broker cannot reach WAL files.
-        """
+        """`completed` is called when a log has all its leader epochs, and must not block. `released_tails` is None without WAL access."""
         self._released_tails = released_tails
         self._partitions = partitions
         self._metadata = metadata

@@ -26,7 +26,7 @@ _Pins = Mapping[WalFileId, tuple[TopicIdPartition, ...]]
 
 
 class ReleasedTails:
-    """A replica that missed a leader change may end with placeholders that were never committed.
+    """Truncates the placeholders that were never committed, with which a replica that missed a leader change may end.
 
     The later leader has released their files. Committing them now would leave offsets that can be neither read nor tiered.
     """
@@ -81,7 +81,7 @@ class ReleasedTails:
                         yield offset, file
 
     async def _pins(self) -> _Pins:
-        """A listing that began after this call; concurrent callers share it."""
+        """Lists the partitions that pin each WAL file. Concurrent callers share a listing, but only one that began after their call."""
         shared = self._next_pins
         async with self._listing:
             if not shared:

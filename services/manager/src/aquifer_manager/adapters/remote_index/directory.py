@@ -37,12 +37,7 @@ class IndexDirectory:
     """
 
     def __init__(self, path: Path, *, rotate_bytes: int, rotate_ms: int) -> None:
-        """Create an empty index; files are created on the first write.
-
-        Args:
-            rotate_bytes: maximum size of one remote log index (`remote.log.index.rotate.bytes`).
-            rotate_ms: maximum time span of its records (`remote.log.index.rotate.ms`).
-        """
+        """Creates an empty index. Its files are created on the first write."""
         self._path = path
         self._rotate_bytes = min(rotate_bytes, _MAX_FILE_BYTES)
         self._rotate_ms = rotate_ms
@@ -51,7 +46,7 @@ class IndexDirectory:
 
     @classmethod
     def open(cls, path: Path, *, rotate_bytes: int, rotate_ms: int) -> Self:
-        """Open the existing index files.
+        """Opens the existing index files.
 
         Raises:
             CorruptIndexError: it is corrupt and must be deleted.
@@ -83,11 +78,9 @@ class IndexDirectory:
 
     @property
     def end_offset(self) -> int:
-        """Last offset covered, inclusive; -1 when nothing is."""
         return self._files[-1].last_offset if self._files else -1
 
     def set_lineage(self, lineage: Sequence[LeaderEpochEntry]) -> None:
-        """Record the lineage of the existing and future entries."""
         self._path.mkdir(parents=True, exist_ok=True)
         checkpoint = self._path / LEADER_EPOCH_CHECKPOINT_NAME
         partial = checkpoint.with_name(f"{checkpoint.name}.tmp")
@@ -102,16 +95,7 @@ class IndexDirectory:
         first_offset: int,
         last_offset: int,
     ) -> None:
-        """Append the next segment.
-
-        Args:
-            entries: its chunks, in order.
-            first_offset: first offset that the segment serves; above the covered range.
-            last_offset: last offset that it serves, inclusive.
-
-        Raises:
-            OSError: it could not be written; open the directory again.
-        """
+        """Appends a segment's chunks, in order. After an `OSError`, open the directory again."""
         chunks = [
             entry
             for entry in entries
@@ -134,12 +118,6 @@ class IndexDirectory:
             file.append(metadata, chunks, last_offset=last_offset)
 
     def cut(self, offset: int) -> None:
-        """Drop the segments that end at or after an offset, where the log has diverged.
-
-        Raises:
-            CorruptIndexError: the remaining data is corrupt.
-            OSError: it could not be written; open the directory again.
-        """
         while self._files and self._files[-1].base_offset >= offset:
             self._files.pop().delete()
         if self._files and self._files[-1].last_offset >= offset:
@@ -151,7 +129,6 @@ class IndexDirectory:
                 IndexFile(self._path, base_offset).delete()
 
     def clean(self, log_start_offset: int) -> None:
-        """Delete files that cover nothing at or above the log start; a file partly below it stays."""
         while self._files and self._files[0].last_offset < log_start_offset:
             self._files.pop(0).delete()
 

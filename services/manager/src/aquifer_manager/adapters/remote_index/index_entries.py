@@ -19,7 +19,7 @@ from aquifer_manager.adapters.remote_index.segment_records import (
 
 
 def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], int]:
-    """Entries before the first one that is damaged or truncated, and where they end."""
+    """Returns the entries before the first damaged or truncated one, and the position where they end."""
     found: list[tuple[int, RemoteLogIndexEntry]] = []
     with suppress(CorruptIndexError):
         for entry in decode_entries(log):
@@ -28,7 +28,7 @@ def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], in
 
 
 def sound_records(data: bytes) -> Iterator[RecordHead]:
-    """Records before the first one that is damaged or truncated."""
+    """Yields the records before the first damaged or truncated one."""
     with suppress(CorruptIndexError):
         for head in record_heads(data):
             decode_record(data, head)

@@ -49,9 +49,9 @@ class IndexFile:
     Attributes:
         base_offset: first offset covered.
         last_offset: last offset covered, inclusive; below the base offset while there is none.
-        size_bytes: of the remote log index.
-        first_timestamp_ms: of the first chunk.
-        max_timestamp_ms: of all chunks; -1 when unknown.
+        size_bytes: size of the remote log index.
+        first_timestamp_ms: first timestamp of the first chunk.
+        max_timestamp_ms: highest timestamp of all chunks; -1 when unknown.
         last_transactional_offset: end of the last segment that may have aborted transactions; -1 if
             none.
     """
@@ -71,7 +71,7 @@ class IndexFile:
     )
 
     def __init__(self, directory: Path, base_offset: int) -> None:
-        """Does no I/O; see `load` and `recover`."""
+        """Describes an empty file without any I/O. `load` and `recover` open an existing one."""
         self._directory = directory
         self._first_offsets = array("q")
         self._index_ends = array("q")
@@ -223,7 +223,7 @@ class IndexFile:
         return self._from(bisect_right(self._first_offsets, offset) - 1)
 
     def _from(self, number: int) -> Iterator[CoveredSegment]:
-        """Segments by their number in the file."""
+        """Yields the segments from the one with this number in the file."""
         for index in range(number, len(self._first_offsets)) if number >= 0 else ():
             start = self._positions[index]
             data = self._read(self._segments, start, self._positions[index + 1] - start)

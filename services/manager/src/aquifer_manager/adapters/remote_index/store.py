@@ -26,13 +26,7 @@ class IndexStore:
     """
 
     def __init__(self, directory: Path, *, rotate_bytes: int, rotate_ms: int) -> None:
-        """Prepare.
-
-        Args:
-            directory: parent of the store's directory.
-            rotate_bytes: see `IndexDirectory`.
-            rotate_ms: see `IndexDirectory`.
-        """
+        """The store is a folder in `directory`. See `IndexDirectory` for the other arguments."""
         self._directory = directory / _DIRECTORY_NAME
         self._lock: BinaryIO | None = None
         self._rotate_bytes = rotate_bytes
@@ -58,11 +52,6 @@ class IndexStore:
             self._lock.close()
 
     def open(self, tip: TopicIdPartition) -> IndexDirectory:
-        """Open a partition's index. A missing or corrupt one is replaced with an empty index.
-
-        Raises:
-            OSError: the disk cannot be read or written.
-        """
         path = self._directory / _name(tip)
         try:
             return IndexDirectory.open(
@@ -74,21 +63,11 @@ class IndexStore:
             return IndexDirectory(path, rotate_bytes=self._rotate_bytes, rotate_ms=self._rotate_ms)
 
     def delete(self, tip: TopicIdPartition) -> None:
-        """Delete the index of a partition, if there is one.
-
-        Raises:
-            OSError: the disk cannot be written.
-        """
         path = self._directory / _name(tip)
         if path.exists():
             shutil.rmtree(path)
 
     def delete_unused(self, used: Collection[TopicIdPartition], unused_for_s: float) -> int:
-        """Delete unused indexes that were not written recently; return their number.
-
-        Raises:
-            OSError: the disk cannot be read or written.
-        """
         if not self._directory.is_dir():
             return 0
         names = {_name(tip) for tip in used}

@@ -15,15 +15,10 @@ def first_offset_to_copy(copied_offset: int, log_start_offset: int) -> int:
 def select_candidates(
     segments: Sequence[RolledSegment], from_offset: int, last_stable_offset: int
 ) -> list[RolledSegment]:
-    """The rolled segments to copy, oldest first.
+    """Selects the rolled segments to copy, oldest first.
 
-    From the segment that holds `from_offset` (copied whole, even if an earlier copy overlaps it) as
-    long as the next segment's base offset is at or below the last stable offset.
-
-    Args:
-        segments: rolled segments, ascending; the active one is not among them.
-        from_offset: first offset that is not remote yet.
-        last_stable_offset: exclusive bound of what may be copied.
+    The first is the one that holds `from_offset`, the first offset that is not remote yet. It is copied whole, even if an
+    earlier copy overlaps it. Only segments that end below the last stable offset are selected.
     """
     chosen = []
     for segment in segments:

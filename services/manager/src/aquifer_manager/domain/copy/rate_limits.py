@@ -13,12 +13,12 @@ _RECHECK_S: Final = 1.0
 
 
 class CopyRateLimits:
-    """A copy waits for its broker's limit first, so that a slow broker takes none of the shared quota meanwhile."""
+    """The rate limits of copies. A copy waits for its broker's limit first, so that a slow broker holds none of the shared quota."""
 
     def __init__(
         self, total_bytes_per_second: int | None, *, clock: Clock, window_s: float = 1.0
     ) -> None:
-        """`total_bytes_per_second`: for all brokers together; None: no limit."""
+        """`total_bytes_per_second` limits all brokers together; None means no limit."""
         self._clock = clock
         self._window_s = window_s
         self._total = self._throttle(total_bytes_per_second)

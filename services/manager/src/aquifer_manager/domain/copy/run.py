@@ -37,23 +37,12 @@ _REPORT_INTERVAL_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CopyParts:
-    """Dependencies of a copy run.
-
-    Attributes:
-        registry: provides partition assignments.
-        logs: describes leaders' logs and reports the highest remote offset to brokers.
-        copies: copies single segments.
-        turns: applies the copy quota.
-        uploads: per-broker upload slots.
-        clock: wall clock.
-        telemetry: spans and counters.
-        at_once: concurrent uploads per partition.
-    """
+    """The components that copy runs share. `at_once` is the maximum of concurrent uploads per partition."""
 
     registry: Registry
     logs: LeaderLogs
     copies: SegmentCopy
-    turns: CopyRateLimits
+    limits: CopyRateLimits
     uploads: UploadSlots
     clock: Clock
     telemetry: Telemetry
@@ -74,9 +63,9 @@ class _Flight:
         self.unknown = False
         self.error: Exception | None = None
         self.ended = asyncio.Event()
-        """Committed, aborted, or left to the next run with an unknown outcome."""
+        """Set once the copy is committed, aborted, or left to the next run with an unknown outcome."""
 
-    def landed(self) -> None:
+    def end_upload(self) -> None:
         """Mark the upload as finished and free its slot."""
         self.uploading = False
         self.slot.leave()
@@ -97,7 +86,6 @@ class CopyRun:
     """
 
     def __init__(self, parts: CopyParts, assignment: Assignment, log: LogDescription) -> None:
-        """`assignment`: the leader to work for."""
         self._parts = parts
         self._assignment = assignment
         self._work = assignment.work
@@ -163,10 +151,10 @@ class CopyRun:
     async def _quota_allows(self, candidate: RolledSegment, slot: UploadSlot) -> bool:
         """Whether the quota lets the copy start. Long waits are deferred, to free this run's slots."""
         key = TaskKey(self._assignment.topic_id_partition, TaskType.COPY)
-        turns, clock, broker_id = self._parts.turns, self._parts.clock, self._assignment.broker_id
+        limits, clock, broker_id = self._parts.limits, self._parts.clock, self._assignment.broker_id
         try:
             while (
-                0 < (wait_s := turns.wait_s(key, broker_id, candidate.size_bytes)) <= _SHORT_WAIT_S
+                0 < (wait_s := limits.wait_s(key, broker_id, candidate.size_bytes)) <= _SHORT_WAIT_S
             ):
                 await clock.sleep(wait_s)
         except BaseException:
@@ -220,7 +208,7 @@ class CopyRun:
         parts, work = self._parts, self._work
         broker = parts.logs.broker(self._assignment)
         stored = await parts.copies.store(self._assignment, broker, flight.segment)
-        flight.landed()
+        flight.end_upload()
         self._changed.set()
         try:
             await flight.wait()
@@ -242,7 +230,7 @@ class CopyRun:
             await self._notify_broker()
 
     def _has_ended(self, flight: _Flight) -> None:
-        flight.landed()
+        flight.end_upload()
         flight.ended.set()
         self._changed.set()
 

@@ -54,15 +54,7 @@ class SegmentCopy:
         commit_timeout_s: float = 30.0,
         require_store: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """Initialize.
-
-        Args:
-            deletion: rolls copies back.
-            indexes: notified of finished copies.
-            backoff: delays between metadata retries.
-            commit_timeout_s: how long one run retries a metadata write.
-            require_store: raises if storage uses the wrong store.
-        """
+        """A run retries a metadata write for `commit_timeout_s`. `require_store` raises if storage uses the wrong store."""
         self._require_store = require_store
         self._metadata = metadata
         self._deletion = deletion
@@ -136,10 +128,8 @@ class SegmentCopy:
     async def give_up(self, work: PartitionWork, stored: Uncommitted, *, keep: bool) -> None:
         """Handles a stored segment whose predecessor was not committed.
 
-        Args:
-            stored: the copy.
-            keep: the previous commit's outcome is unknown; `settle` resolves it and then commits this copy.
-                If false, the copy is rolled back, now or in a later run.
+        Set `keep` if the predecessor's outcome is unknown: `settle` then resolves it and commits this copy. Otherwise this
+        copy is rolled back, now or in a later run.
         """
         segment = stored.metadata
         self.leave(work, stored)
@@ -277,10 +267,7 @@ class SegmentCopy:
         Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can finish.
 
         Args:
-            work: tracks unresolved copies.
-            segment: the copy.
-            broker_id: the leader to work for.
-            upload_ended: the upload has ended; otherwise the entry is left to the next expiration, which deletes once more.
+            upload_ended: whether the upload has certainly ended. If not, the entry is left to the next expiration, which deletes once more.
 
         Raises:
             AquiferError: it could not be marked.
@@ -309,7 +296,7 @@ class SegmentCopy:
             self._left_over(segment, error)
 
     def _keep(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
-        """The copy's owner finished it, so the highest remote offset must be looked up again."""
+        """Keeps a copy that its owner has finished after all, and has the highest remote offset looked up again."""
         logger.info(
             "copy_was_finished",
             **segment_log_fields(segment),

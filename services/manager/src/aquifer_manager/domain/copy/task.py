@@ -29,7 +29,7 @@ class CopyTask:
         registry: Registry,
         logs: LeaderLogs,
         copies: SegmentCopy,
-        turns: CopyRateLimits,
+        limits: CopyRateLimits,
         *,
         uploads: UploadSlots,
         clock: Clock,
@@ -37,14 +37,7 @@ class CopyTask:
         segments_per_run: int = 16,
         segments_at_once: int = 3,
     ) -> None:
-        """Initialize.
-
-        Args:
-            turns: applies the copy quota.
-            uploads: per-broker upload slots.
-            segments_per_run: the task is requeued after this many segments.
-            segments_at_once: concurrent uploads per partition.
-        """
+        """A run uploads up to `segments_at_once` segments concurrently, and is queued again after `segments_per_run`."""
         self._registry = registry
         self._logs = logs
         self._copies = copies
@@ -55,7 +48,7 @@ class CopyTask:
             registry=registry,
             logs=logs,
             copies=copies,
-            turns=turns,
+            limits=limits,
             uploads=uploads,
             clock=clock,
             telemetry=telemetry,
@@ -94,7 +87,7 @@ class CopyTask:
         await self._copies.settle(assignment.work, assignment.broker_id)
         log = await self._logs.prepare(assignment, max_segments=self._segments_per_run + 1)
         if assignment.work.failed:
-            # Found at the beginning of the leader epoch.
+            # At the start of a leader epoch, `prepare` adds the copies that other managers abandoned.
             await self._copies.settle(assignment.work, assignment.broker_id)
         copied_offset = assignment.work.copied_offset
         if copied_offset is None:

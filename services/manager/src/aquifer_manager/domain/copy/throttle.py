@@ -66,7 +66,7 @@ class CopyThrottle:
         return waiting
 
     def _drop_unused(self, now_s: float) -> None:
-        """Entries are ordered oldest first."""
+        """Refunds the reservations that were not used in time. They are ordered oldest first."""
         while self._turns:
             key, turn = next(iter(self._turns.items()))
             if turn.at_s > now_s - _KEPT_S:

@@ -55,12 +55,7 @@ class UploadSlots:
     """Counts copy runs, extra uploads and stalled uploads."""
 
     def __init__(self, *, per_broker: int, stalled_after_s: float, clock: Clock) -> None:
-        """Initialize.
-
-        Args:
-            per_broker: maximum concurrent copy runs and extra uploads per broker.
-            stalled_after_s: time without progress after which an upload counts as stalled.
-        """
+        """`per_broker` limits a broker's runs and extra uploads together. An upload is stalled after `stalled_after_s` without progress."""
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
         self._clock = clock
@@ -80,11 +75,10 @@ class UploadSlots:
         on_lent: Callable[[], None],
         has_room: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Register the callbacks.
+        """Registers the scheduler's callbacks.
 
-        Args:
-            on_free: called with a run that may start now.
-            has_room: whether the lane has a free slot and no waiting task.
+        `on_free` gets a run that may start now, and `on_lent` is called when `lent` changes. `has_room` tells whether the
+        copy lane has a free slot and no waiting task.
         """
         self._on_free = on_free
         self._on_lent = on_lent

@@ -56,7 +56,6 @@ class Explainer:
         clock: Clock,
         rewrites: RewriteTask | None = None,
     ) -> None:
-        """`reading`: makes test reads."""
         self._registry = registry
         self._scheduler = scheduler
         self._logs = logs

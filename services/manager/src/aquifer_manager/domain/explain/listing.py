@@ -86,12 +86,9 @@ async def read_listing(
     kept_from_ms: int | None = None,
     to_offset: int | None = None,
 ) -> Listing:
-    """Reads a listing once.
+    """Lists a partition's segments once, and keeps those that `choice` selects. A deleted partition has none.
 
     Args:
-        tip: the partition; a deleted one has no segments.
-        choice: selects the segments to explain.
-        work: tracks the copies in progress.
         kept_from_ms: segments newer than this have not expired; None if retention is unlimited or
             unknown.
         to_offset: segments that start above it are ignored; None for no limit.

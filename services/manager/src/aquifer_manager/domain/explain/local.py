@@ -60,7 +60,7 @@ def local_segments(log: LogDescription) -> Iterator[LocalSegment]:
 
 
 def explain_local(evidence: Evidence, log: LogDescription, segment: LocalSegment) -> Explanation:
-    """Explains why a segment is still local: it is uncopied, or within local retention."""
+    """Explains why a segment is still local. The first reason that applies is given."""
     return (
         _not_tiered(evidence, segment)
         or _remote(evidence, log, segment)

@@ -18,7 +18,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskType
 async def explain_rewrites(
     task: RewriteTask, assignment: Assignment, evidence: Evidence
 ) -> list[Explanation]:
-    """Nothing if nothing is pending."""
+    """Explains a partition's pending merges or compaction. Returns an empty list if there are none."""
     try:
         backlog, obstacle = await task.survey(assignment)
     except AquiferError:

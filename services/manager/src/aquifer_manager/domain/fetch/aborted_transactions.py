@@ -100,7 +100,10 @@ class AbortedTransactions:
     async def _decided(
         self, segment: RemoteLogSegmentMetadata
     ) -> Sequence[AbortedTransaction] | None:
-        """The later aborts according to the segment itself, so that the loss of another does not cost this one. None: unknown."""
+        """Returns the later aborts that the segment's own producer snapshot records, or None if it leaves an outcome unknown.
+
+        They keep the segment readable when a later segment's transaction index is lost.
+        """
         snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
         found = open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
         return None if found is None or found.undecided else found.aborted

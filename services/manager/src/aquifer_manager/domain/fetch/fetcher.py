@@ -136,7 +136,7 @@ class FetchService:
         return self._clock.monotonic_s() + timeout_s
 
     def _quota_of(self, request: FetchRequest) -> ByteQuota:
-        """The server limits read replicas by itself."""
+        """Returns the quota that a fetch uses. Read replicas use none here, because the gRPC server limits them."""
         return self._unlimited if request.of_read_replica else self._quota
 
     @asynccontextmanager
@@ -227,7 +227,7 @@ class FetchService:
         return await self._plan_one_read(request)
 
     async def _plan_of_run(self, request: FetchRequest, run: SegmentRun) -> FetchPlan | None:
-        """A plan for more than one read, unless each read has to find its own aborted transactions."""
+        """Makes a plan that serves several reads, unless each read has to find its own aborted transactions."""
         if not run.segments:
             return None
         segment, *following = _in_lineage(request, run)
@@ -243,7 +243,7 @@ class FetchService:
         return replace(plan, reusable=True, following=tuple(following))
 
     async def _plan_one_read(self, request: FetchRequest) -> FetchPlan | None:
-        """None if no remote segment holds the offset."""
+        """Plans a single read. Returns None if no remote segment holds the offset."""
         plan = await self._located(
             request, request.leader_epoch, request.fetch_offset, fresh=request.fresh
         )
@@ -284,7 +284,7 @@ class FetchService:
         return replace(plan, aborted=aborted)
 
     async def _following(self, request: FetchRequest, offset: int, *, fresh: bool) -> FetchPlan:
-        """The plan that continues at an offset, after a gap at the end of a segment."""
+        """Returns the plan that continues at an offset, after a gap at the end of a segment."""
         epoch = request.epochs().epoch_for_offset(offset)
         plan = None if epoch is None else await self._located(request, epoch, offset, fresh=fresh)
         if plan is None and epoch is not None and offset < (request.local_log_start_offset or 0):
@@ -297,7 +297,7 @@ class FetchService:
     async def _find_after(
         self, request: FetchRequest, segment: RemoteLogSegmentMetadata
     ) -> RemoteLogSegmentMetadata | None:
-        """The segment to read ahead into, once a reader nears the end of the one before."""
+        """Finds the next segment for read-ahead, once a reader nears the end of this one."""
         if not _nears_end(request, segment):
             return None
         offset = readable_until(segment, request.lineage, request.fetch_offset) + 1
@@ -311,7 +311,7 @@ class FetchService:
 
 
 def _in_lineage(request: FetchRequest, run: SegmentRun) -> list[RemoteLogSegmentMetadata]:
-    """A run without the segments that its epoch's leader wrote after the lineage left that epoch."""
+    """Returns a run's segments, without those that its epoch's leader wrote after the lineage left that epoch."""
     first, *following = run.segments
     later = (entry.start_offset for entry in request.lineage if entry.epoch > request.leader_epoch)
     end = min(later, default=None)

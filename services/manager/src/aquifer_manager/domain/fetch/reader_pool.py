@@ -11,7 +11,7 @@ _RETRY_AFTER_MS: Final = 100
 
 
 class ReaderPool:
-    """`remote.log.reader.threads` readers with a queue of `remote.log.reader.max.pending.tasks`."""
+    """Limits concurrent fetch plans, streamed fetches and searches by timestamp, and the number that may wait."""
 
     def __init__(self, *, readers: int, max_pending: int) -> None:
         self._slots = asyncio.Semaphore(readers)

@@ -47,14 +47,7 @@ class SegmentFinder:
         telemetry: Telemetry,
         metadata_wait_s: float = _METADATA_WAIT_S,
     ) -> None:
-        """Initialize.
-
-        Args:
-            metadata: the primary source.
-            indexes: the fallback.
-            telemetry: counts lookups served by the indexes.
-            metadata_wait_s: how long to wait for metadata when an index is available.
-        """
+        """`metadata_wait_s` is how long a lookup waits for metadata before it falls back to a local index."""
         self._metadata = metadata
         self._indexes = indexes
         self._clock = clock
@@ -126,9 +119,9 @@ class SegmentFinder:
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             entries = [LeaderEpochEntry(*entry) for entry in lineage.items()]
-            _check(index, entries, min_offset)
+            _check_covers(index, entries, min_offset)
             found = index.find_by_timestamp(timestamp_ms, min_offset)
-            return _known(index, found, local_log_start_offset)
+            return _whole_segment(index, found, local_log_start_offset)
 
         return await self._answer(tip, ask, look)
 
@@ -143,15 +136,15 @@ class SegmentFinder:
         """The first finished segment of a lineage at or after an offset that may have aborted transactions; None when none has."""
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
-            _check(index, lineage, offset)
-            return _known(index, index.next_with_transactions(offset), local_log_start_offset)
+            _check_covers(index, lineage, offset)
+            return _whole_segment(
+                index, index.next_with_transactions(offset), local_log_start_offset
+            )
 
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
 
     async def hint(self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """A best-effort metadata lookup for read-ahead; None if metadata does not respond and an
-        index can serve the read.
-        """
+        """Makes a best-effort metadata lookup. Returns None if metadata does not respond and an index can serve the read."""
 
         def look(index: RemoteIndex) -> None:
             if index.start_offset is None:
@@ -162,7 +155,7 @@ class SegmentFinder:
     async def _with_transactions(
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """Searches each epoch, starting with the offset's."""
+        """Asks metadata for the next segment with a transaction index, epoch by epoch from that of the offset."""
         ends = [entry.start_offset for entry in lineage[1:]]
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
@@ -217,7 +210,7 @@ class SegmentFinder:
 def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
     """The run from an offset, if the index covers all of the lineage's remote data from there."""
     offset, local_start = request.fetch_offset, request.local_log_start_offset
-    _check(index, request.lineage, offset)
+    _check_covers(index, request.lineage, offset)
     if local_start is None or index.end_offset + 1 < local_start:
         raise _NotIndexedError
     chain: list[tuple[int, int, RemoteLogSegmentMetadata]] = []
@@ -237,7 +230,7 @@ def _run(request: FetchRequest, index: RemoteIndex) -> SegmentRun:
     )
 
 
-def _check(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offset: int) -> None:
+def _check_covers(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offset: int) -> None:
     """Rejects an index that has another lineage or starts after the offset."""
     start = index.start_offset
     if start is None or start > offset:
@@ -246,7 +239,7 @@ def _check(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offset: int)
         raise _NotIndexedError
 
 
-def _known(
+def _whole_segment(
     index: RemoteIndex, found: CoveredSegment | None, local_log_start_offset: int | None
 ) -> RemoteLogSegmentMetadata | None:
     if found is not None and found.is_whole:

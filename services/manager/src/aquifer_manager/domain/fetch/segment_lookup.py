@@ -52,13 +52,7 @@ class SegmentLookup:
         local_log_start_offset: int | None = None,
         fresh: bool = False,
     ) -> RemoteLogSegmentMetadata | None:
-        """The finished segment that holds the offset for the epoch; None when there is none now.
-
-        Args:
-            leader_epoch: the offset's epoch in the caller's lineage.
-            local_log_start_offset: see `SegmentFinder.at`.
-            fresh: bypasses the cache.
-        """
+        """Finds a segment with `SegmentFinder.at`, and caches it. `fresh` bypasses both the cache and the local index."""
         if not fresh and (known := self._remembered(tip, leader_epoch, offset)) is not None:
             return known
         segment = await self._finder.at(

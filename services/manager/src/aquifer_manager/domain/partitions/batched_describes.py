@@ -68,12 +68,7 @@ class BatchedBrokers:
         keep_s: float = 1.0,
         max_logs: int = 500,
     ) -> None:
-        """Initialize.
-
-        Args:
-            clock: measures the age of cached responses.
-            keep_s: maximum age of a prefetched result.
-        """
+        """A prefetched result is used for up to `keep_s`. One call describes at most `max_logs` logs."""
         self._brokers = brokers
         self._clock = clock
         self._keep_s = keep_s
@@ -114,7 +109,7 @@ class BatchedBrokers:
         asked.sender.cancel()
         await asyncio.gather(asked.sender, return_exceptions=True)
         # A task that is cancelled before it starts runs no code, not even cleanup.
-        _fail(asked.waiting, _given_up(address))
+        _fail(asked.waiting, _connection_closed(address))
 
     async def describe(self, address: str, query: LogQuery) -> LogDescription | None:
         """Return one result, prefetched or batched."""
@@ -150,7 +145,7 @@ class BatchedBrokers:
                 del asked.waiting[: self._max_logs]
                 await self._send(address, asked, batch)
         finally:
-            _fail(asked.waiting, _given_up(address))
+            _fail(asked.waiting, _connection_closed(address))
             asked.waiting.clear()
 
     async def _send(
@@ -166,7 +161,7 @@ class BatchedBrokers:
             queries = [*(query for query, _ in batch), *ahead]
             logs = await self._brokers.logs_at(address).describe_logs(queries)
         except asyncio.CancelledError:
-            _fail(batch, _given_up(address))
+            _fail(batch, _connection_closed(address))
             raise
         except Exception as error:
             _fail(batch, error)
@@ -270,7 +265,7 @@ def _fail(
             answer.set_exception(error)
 
 
-def _given_up(address: str) -> UnavailableError:
+def _connection_closed(address: str) -> UnavailableError:
     return UnavailableError(
         f"the connection to {address} was closed", reason=ErrorReason.PEER_UNAVAILABLE
     )

@@ -12,7 +12,7 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 _REFRESH_SHARE: Final = 0.5
 _USED_UP_SHARE: Final = 0.1
-"""Applies when the last scan was truncated and its results are used up."""
+"""The share of the horizon after which a scan is repeated if it was truncated and its results are used up."""
 _MAX_TASKS: Final = 1000
 
 
@@ -28,13 +28,7 @@ class ExpectedDescribes:
         horizon_s: float,
         copy_max_segments: int,
     ) -> None:
-        """Initialize.
-
-        Args:
-            due_within: returns a bounded number of tasks per type that are due within a given time.
-            horizon_s: how far to look ahead.
-            copy_max_segments: how many segments a copy task asks for.
-        """
+        """`due_within` lists the tasks that are due within `horizon_s`. A copy task asks for `copy_max_segments` segments."""
         self._registry = registry
         self._due_within = due_within
         self._clock = clock

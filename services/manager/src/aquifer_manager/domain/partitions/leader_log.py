@@ -70,15 +70,11 @@ class LeaderLogs:
         return log
 
     async def prepare(self, assignment: Assignment, *, max_segments: int = 0) -> LogDescription:
-        """Describe the leader's log, after announcing its epoch to metadata and synchronizing the highest remote offset.
+        """Describes the leader's log, after making metadata and the broker agree on the remote offsets.
 
-        The first time in a leader epoch: fences older leaders, agrees on the log start with
-        metadata, and looks for the highest remote offset. The partition's local remote index
-        is updated asynchronously.
-
-        Args:
-            assignment: the leader to work for.
-            max_segments: rolled segments to list, from the first one that is not remote.
+        The first call in a leader epoch fences older leaders, agrees on the log start with metadata, and looks up the
+        highest remote offset. The partition's local remote index is updated asynchronously. The description lists up to
+        `max_segments` rolled segments, from the first that is not remote.
 
         Raises:
             NotLeaderError: the broker does not lead the partition in the assignment's epoch.
@@ -128,7 +124,7 @@ class LeaderLogs:
     async def _highest_remote_offset(self, assignment: Assignment, log: LogDescription) -> int:
         summary = await self._summaries.summary(assignment.topic_id_partition)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
-        _same_epoch(assignment)
+        _check_same_epoch(assignment)
         return highest
 
     async def report_highest_offset(
@@ -147,11 +143,11 @@ class LeaderLogs:
         return -1 if summary is None else summary.highest_end_offset
 
     async def _begin(self, assignment: Assignment, max_segments: int) -> LogDescription | None:
-        """Returns the log as it was before, from offset 0 on; None when it was changed here."""
+        """Starts a leader epoch. Returns the log's description from offset 0, or None if raising its log start has outdated that."""
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
         await self._summaries.announce(tip, assignment.leader_epoch)
-        _same_epoch(assignment)
+        _check_same_epoch(assignment)
         work.announced = True
         summary = await self._summaries.summary(tip)
         log_start = await find_log_start_offset(self._metadata, log, summary)
@@ -164,7 +160,7 @@ class LeaderLogs:
         if summary is None or summary.unfinished_segments:
             await self._adopt_abandoned(assignment)
         highest = await find_highest_remote_offset(self._metadata, log, summary)
-        _same_epoch(assignment)
+        _check_same_epoch(assignment)
         if work.copied_offset is None:
             work.copied_offset = highest
         if recorded is not None:
@@ -200,7 +196,7 @@ class LeaderLogs:
                 if segment.state is RemoteLogSegmentState.COPY_SEGMENT_STARTED
                 and segment.segment_id.id not in work.in_progress
             ]
-        _same_epoch(assignment)
+        _check_same_epoch(assignment)
         for segment in abandoned:
             logger.info(
                 "abandoned_copy_found",
@@ -215,7 +211,7 @@ class LeaderLogs:
         """Raises the log start for retention, after declaring it to the audit. Idempotent."""
         if self._declare_starts is not None:
             await self._declare_starts([(assignment.topic_id_partition, log_start_offset)])
-            _same_epoch(assignment)
+            _check_same_epoch(assignment)
         await self.raise_log_start(assignment, log_start_offset)
 
     async def raise_log_start(self, assignment: Assignment, log_start_offset: int) -> None:
@@ -237,7 +233,7 @@ class LeaderLogs:
         await self._metadata.update_earliest_log_offset(
             assignment.topic_id_partition, log_start_offset, assignment.leader_epoch
         )
-        _same_epoch(assignment)
+        _check_same_epoch(assignment)
         work.recorded_log_start = log_start_offset
 
     def fence(self, assignment: Assignment, error: StaleLeaderEpochError) -> bool:
@@ -332,8 +328,8 @@ async def _first_remote_offset(
     return None
 
 
-def _same_epoch(assignment: Assignment) -> None:
-    """Results from one leader epoch must not be cached for the next."""
+def _check_same_epoch(assignment: Assignment) -> None:
+    """Raises `NotLeaderError` if the leader epoch has changed, so that results from one epoch are not cached for the next."""
     if assignment.work.leader_epoch != assignment.leader_epoch:
         raise NotLeaderError(
             f"{assignment.topic_id_partition}: the leader epoch changed from"

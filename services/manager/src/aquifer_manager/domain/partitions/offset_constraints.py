@@ -70,12 +70,7 @@ class TierOffsets:
 
 
 def check_offsets(offsets: TierOffsets, work: PartitionWork, moment: str) -> None:
-    """Refuses an operation whose offsets break a constraint; counts and logs it.
-
-    Args:
-        offsets: the current or resulting offsets.
-        work: counts violations.
-        moment: for the log: `before_copy`, `after_copy`, `before_delete`, `after_delete`.
+    """Refuses an operation whose offsets break a constraint, and counts and logs that. `moment` names the step for the log.
 
     Raises:
         PreconditionError: a constraint does not hold (OFFSET_CONSTRAINT); try again later.

@@ -106,7 +106,7 @@ class Registry:
         bounds.MANAGED_PARTITIONS.check(len(self._partitions) + len(new))
 
     def lead(self, broker_id: int, roles: Iterable[PartitionRole]) -> set[TopicIdPartition]:
-        """The broker leads these partitions now; lower leader epochs than known are ignored. Returns what changed."""
+        """Records that a broker leads these partitions, ignoring outdated leader epochs. Returns the partitions that changed."""
         changed = set()
         for role in roles:
             partition = self._partition(role)
@@ -121,7 +121,7 @@ class Registry:
         return changed
 
     def follow(self, broker_id: int, roles: Iterable[PartitionRole]) -> set[TopicIdPartition]:
-        """The broker follows these partitions now; lower leader epochs than known are ignored. Returns what changed."""
+        """Records that a broker follows these partitions, ignoring outdated leader epochs. Returns the partitions that changed."""
         changed = set()
         for role in roles:
             partition = self._partition(role)
@@ -147,7 +147,7 @@ class Registry:
         return changed
 
     def stop(self, broker_id: int, partitions: Iterable[TopicIdPartition]) -> set[TopicIdPartition]:
-        """The broker no longer hosts these partitions. Returns what changed."""
+        """Records that a broker no longer hosts these partitions. Returns the partitions that changed."""
         return {tip for tip in partitions if self._drop_role(broker_id, tip)}
 
     def fence(self, assignment: Assignment) -> bool:

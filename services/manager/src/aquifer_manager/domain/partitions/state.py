@@ -49,11 +49,11 @@ class IdlePlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewriteWait:
-    """Nothing is to be merged or compacted until the config changes, or one of these is reached.
+    """The conditions for checking again whether a partition needs a rewrite: its config changes, or one of these is reached.
 
     Attributes:
-        copied_segments: as counted in `PartitionWork`.
-        log_start_offset: a higher one matters from `trim_ms` on.
+        copied_segments: a value of `PartitionWork.copied_segments`.
+        log_start_offset: the log start at the last check. A higher one causes a check from the time `trim_ms` on.
     """
 
     config: TopicConfig
@@ -69,7 +69,7 @@ class PartitionWork:
 
     Attributes:
         beginning: lock held while a task initializes a new leader epoch.
-        leader_epoch: the epoch that the following five are valid for.
+        leader_epoch: the epoch for which `announced`, `copied_offset`, `recorded_log_start` and `fenced` hold.
         announced: metadata knows this leader epoch, so older leaders are fenced.
         copied_offset: highest remote offset of the lineage; -1: nothing; None: not looked up yet.
         recorded_log_start: log start offset that metadata is known to have.

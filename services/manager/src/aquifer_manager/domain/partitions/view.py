@@ -74,13 +74,9 @@ def copy_lag(
     now_ms: int,
     lagging: tuple[int, int] | None = None,
 ) -> CopyLag:
-    """The lag of a log, from its rolled segments and highest remote offset, even while copies fail.
+    """Computes a log's copy lag from its rolled segments, oldest first, even while copies fail.
 
-    Args:
-        segments: rolled ones, oldest first.
-        highest_remote_offset: the last copied offset.
-        lagging: see `PartitionWork`; needed because producer timestamps may be missing or in the
-            future.
+    `lagging` is `PartitionWork.lagging`. It is needed because producer timestamps may be missing or in the future.
     """
     waiting = [segment for segment in segments if segment.end_offset > highest_remote_offset]
     if not waiting:

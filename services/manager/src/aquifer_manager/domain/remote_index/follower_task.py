@@ -36,7 +36,7 @@ class FollowerTask:
         self._indexes = indexes
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """One run.
+        """Updates one follower.
 
         Raises:
             NotLeaderError: the broker's epoch is not the announced one; it will be announced again.

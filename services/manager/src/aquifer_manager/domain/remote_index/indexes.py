@@ -62,13 +62,7 @@ class RemoteIndexes:
         clock: Clock,
         unused_for_s: float,
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: has their remote log indexes.
-            store: on the local disk.
-            unused_for_s: indexes unused for this long are deleted.
-        """
+        """An index that is not used for `unused_for_s` is deleted."""
         self._metadata = metadata
         can_replace = isinstance(metadata, SegmentReplacement)
         self._summaries = (
@@ -95,13 +89,7 @@ class RemoteIndexes:
         log_start_offset: int,
         highest_offset: int,
     ) -> None:
-        """Set the range that a partition's index should cover. Cheap and idempotent.
-
-        Args:
-            lineage: leader epochs of its log.
-            log_start_offset: files entirely below it are deleted.
-            highest_offset: highest remote offset of the lineage; -1: nothing is remote.
-        """
+        """Sets the offsets that a partition's index should cover. `highest_offset` is -1 if nothing is remote. Cheap and idempotent."""
         if highest_offset < 0 and tip not in self._partitions:
             return
         partition = self._partition(tip)
@@ -267,7 +255,7 @@ class RemoteIndexes:
             self._behind.pop(tip, None)
 
     async def _extend(self, partition: IndexedPartition, wanted: Coverage) -> bool:
-        """A few segments more; returns whether that is all."""
+        """Appends a limited number of segments to an index. Returns whether it now has the wanted coverage."""
         await self._revalidate(partition, wanted)
         end = await partition.begin(wanted)
         for _ in range(_SEGMENTS_PER_TURN):

@@ -62,12 +62,7 @@ class DeletionFailures:
     def __init__(
         self, storage: RemoteStorageManager, topic: FailureTopic | None, *, clock: Clock
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: provides a segment's object keys.
-            topic: where to publish; None keeps failures in memory only.
-        """
+        """Without a `topic`, failures are kept in memory only."""
         self._storage = storage
         self._topic = topic
         self._clock = clock
@@ -88,9 +83,7 @@ class DeletionFailures:
         self._failed[key] = self._unpublished[key] = entry
 
     def deleted(self, segment: RemoteLogSegmentMetadata) -> None:
-        """Records a successful deletion, given the segment's prior state. An earlier attempt may
-        have published a failure.
-        """
+        """Records a successful deletion, given the segment's prior state. An earlier attempt may have published a failure."""
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
         is_started = segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED

@@ -56,15 +56,7 @@ class ExpirationTask:
         copy_abandoned_after_ms: int,
         segments_per_run: int = 1000,
     ) -> None:
-        """Initialize.
-
-        Args:
-            copies: resolves copies that no copy task owns any more.
-            idle_partitions: tracks partitions with nothing to delete.
-            overrides: retention for topics that set none for remote segments.
-            copy_abandoned_after_ms: age at which an unfinished copy is deleted.
-            segments_per_run: the task is requeued after this many segments.
-        """
+        """An unfinished copy is deleted at the age of `copy_abandoned_after_ms`. The task is queued again after `segments_per_run`."""
         self._registry = registry
         self._logs = logs
         self._metadata = metadata
@@ -79,7 +71,7 @@ class ExpirationTask:
         self._segments_per_run = segments_per_run
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """One run.
+        """Deletes the segments that have expired.
 
         Raises:
             AquiferError: a step failed, or some segments could not be deleted; the next run continues.
@@ -199,7 +191,7 @@ class ExpirationTask:
     async def _raise_log_start(
         self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
     ) -> None:
-        """Runs before any deletion, so that no reader is directed to an expiring segment."""
+        """Raises the log start before any deletion, so that no reader is directed to an expiring segment."""
         work = assignment.work
         highest = -1 if work.copied_offset is None else work.copied_offset
         offsets = TierOffsets.of(log, highest)

@@ -23,7 +23,7 @@ class IdlePartitions:
     def __init__(
         self, registry: Registry, summaries: SummaryLookup, *, clock: Clock, confirmed_for_s: float
     ) -> None:
-        """`confirmed_for_s`: a version that was not confirmed for this long is not trusted."""
+        """A cached plan is trusted for `confirmed_for_s` after metadata last confirmed the partition's version."""
         self._registry = registry
         self._summaries = summaries
         self._clock = clock
@@ -42,7 +42,7 @@ class IdlePartitions:
             and idle_plan.log_end_offset <= log.log_end_offset
             and idle_plan.retention_ms == policy.retention_ms
             and idle_plan.retention_bytes == policy.retention_bytes
-            and _small(policy, idle_plan.remote_bytes)
+            and _is_within_size(policy, idle_plan.remote_bytes)
         )
 
     async def summary(
@@ -103,7 +103,7 @@ class IdlePartitions:
             work.idle_plan = None if tip in changed else replace(plan, confirmed_s=asked_s)
 
 
-def _small(policy: RetentionPolicy, remote_bytes: int) -> bool:
+def _is_within_size(policy: RetentionPolicy, remote_bytes: int) -> bool:
     return policy.retention_bytes < 0 or (
         policy.local_only_bytes + remote_bytes <= policy.retention_bytes
     )

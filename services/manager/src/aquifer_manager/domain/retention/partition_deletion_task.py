@@ -45,13 +45,7 @@ class PartitionDeletionTask:
         copy_abandoned_after_ms: int,
         segments_per_run: int = 500,
     ) -> None:
-        """Initialize.
-
-        Args:
-            clock: for event times and the age of copies.
-            copy_abandoned_after_ms: an older copy writes no more objects.
-            segments_per_run: the task is requeued after this many segments.
-        """
+        """A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again after `segments_per_run`."""
         self._metadata = metadata
         self._deletion = deletion
         self._clock = clock
@@ -80,7 +74,7 @@ class PartitionDeletionTask:
         return TaskOutcome(actions=actions, finished=True)
 
     async def _start(self, tip: TopicIdPartition) -> bool:
-        """Whether there is work to do: false if the deletion has finished or was undone."""
+        """Records that the deletion has started. Returns False if it has already finished or was undone."""
         try:
             await self._record(tip, _State.DELETE_PARTITION_STARTED)
         except InvalidStateTransitionError as error:

@@ -33,7 +33,7 @@ class PartitionDeletions:
         *,
         clock: Clock,
     ) -> None:
-        """`schedule`: adds a task that is due now, unless it exists."""
+        """`schedule` adds a task that is due now, unless it exists."""
         self._metadata = metadata
         self._schedule = schedule
         self._clock = clock

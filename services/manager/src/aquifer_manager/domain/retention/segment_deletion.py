@@ -45,10 +45,9 @@ class SegmentDeletion:
         """Records the start of the deletion, deletes the objects, and records its end.
 
         Args:
-            segment: in any state but DELETE_SEGMENT_FINISHED.
-            reason: for the history.
-            broker_id: the leader to work for.
-            leader_epoch: for fencing; None if no leader requested the deletion.
+            segment: a segment in any state but DELETE_SEGMENT_FINISHED.
+            reason: recorded in the segment's history.
+            leader_epoch: fences a replaced leader; None if no leader requested the deletion.
 
         Raises:
             AquiferError: a step failed; earlier steps are not undone.

@@ -16,9 +16,9 @@ from aquifer_manager.domain.rewrite.stretches import Stretch, find_stretches, si
 
 _MAX_MERGES: Final = 3
 _MIN_LAST_MERGE: Final = 4
-"""Fewer are not worth it, even if no more can join them."""
+"""The fewest stretches that are worth merging when no more can join them."""
 _TRIM_AFTER_GRACES: Final = 10
-"""Kafka Streams deletes records every 30 s, and each rewrite leaves a copy for one grace period."""
+"""Grace periods between trims of a segment. Kafka Streams deletes records every 30 s, and each rewrite leaves a copy for one period."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -26,10 +26,10 @@ class Backlog:
     """The rewrites that a partition needs.
 
     Attributes:
-        compaction: Everything that a round which is due covers.
+        compaction: The stretches that the due compaction pass covers; empty if none is due.
         merges: The inputs of each merge that is due. A single one is rewritten without its deleted records.
         abandoned: Outputs that were never committed.
-        undeleted: Segments that must leave the store before the round, so that no value outlasts its tombstone.
+        undeleted: Segments that must leave the store before the compaction, so that no value outlasts its tombstone.
         foreign: The first offset that cannot be compacted because it has a segment of another lineage.
         waiting: What will be merged or compacted once there is more of it, or it is older.
         copies_wanted: Nothing more becomes due before this many new segments, or `due_ms`.
@@ -127,7 +127,7 @@ def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
 
 
 def _plan_trim(backlog: Backlog, now_ms: int) -> None:
-    """Records that were deleted would have left the store with their own segments."""
+    """Plans to rewrite the first segment without its deleted records, which would have left the store had it not been merged."""
     if not backlog.stretches:
         return
     first = backlog.stretches[0]
@@ -146,7 +146,7 @@ def trim_interval_ms(limits: Limits) -> int:
 
 
 def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
-    """By the rules of Kafka's LogCleanerManager."""
+    """Plans compaction by the rules of Kafka's LogCleanerManager."""
     config = backlog.limits.config
     clean = list(
         takewhile(lambda stretch: stretch.is_in_lineage and not stretch.is_dirty, backlog.stretches)
@@ -169,14 +169,14 @@ def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
     if (
         backlog.is_due(min(deadlines, default=LONG_MAX), now_ms)
         or size_of(dirty) >= max(1, size_of(covered) * config.min_cleanable_dirty_ratio)
-        # The last round ran out of memory for keys here.
+        # The last compaction ran out of memory for keys here.
         or any(stretch.rewrite.compacted_below for stretch in dirty[:1])
     ):
         backlog.compaction = covered
 
 
 def _written_ms(stretch: Stretch) -> int:
-    """A timestamp in the future must not put off compaction."""
+    """Returns when a stretch was first written. It is at most the time of its copy, so that a future timestamp cannot put off compaction."""
     return min(
         stretch.rewrite.oldest_timestamp_ms,
         *(segment.event_timestamp_ms for segment in stretch.segments),

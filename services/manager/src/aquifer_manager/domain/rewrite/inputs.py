@@ -25,8 +25,8 @@ class Transactions:
     """What a stretch says about transactions.
 
     Attributes:
-        aborted: Those whose markers it has.
-        open_at_end: None if it has no producer snapshot.
+        aborted: The aborted transactions whose markers are in the stretch.
+        open_at_end: The transactions that are open at its end; None if it has no producer snapshot.
     """
 
     aborted: Sequence[AbortedTransaction]
@@ -34,7 +34,7 @@ class Transactions:
 
 
 class Inputs:
-    """Every method raises `AquiferError` if storage is unavailable, or a segment is missing or corrupt."""
+    """Reads the inputs of rewrites. Methods raise `AquiferError` if storage is unavailable, or a segment is missing or corrupt."""
 
     def __init__(self, storage: RemoteStorageManager, quota: ByteQuota, clock: Clock) -> None:
         self._storage = storage
@@ -72,7 +72,7 @@ class Inputs:
                 raise _corrupt(segment, "ends inside a batch")
 
     async def transactions(self, stretch: Stretch) -> Transactions:
-        """Reads its transaction indexes and its producer snapshot."""
+        """Reads a stretch's transaction indexes and producer snapshot."""
         aborted: list[AbortedTransaction] = []
         for offsets, segment in stretch.pieces():
             if not segment.txn_index_empty:
@@ -86,12 +86,12 @@ class Inputs:
         )
 
     async def at_end(self, stretch: Stretch, index_type: IndexType) -> bytes | None:
-        """The producer snapshot or the leader epochs as of its end; None if they were not stored."""
+        """Reads the producer snapshot or the leader epochs at a stretch's end. Returns None if they were not stored."""
         _, last = stretch.pieces()[-1]
         return await optional_index(self._storage, last, index_type)
 
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
-        """The highest `SegmentRewrite.erased_after` in their manifests."""
+        """Returns the highest `SegmentRewrite.erased_after` in the manifests of the stretches."""
         compacted = [
             segment for one in stretches for segment in one.segments if segment.is_compacted
         ]

@@ -17,15 +17,15 @@ _MAX_EPOCHS: Final = 1000
 _SHARE_OF_RETENTION: Final = 10
 _MAX_COMPACTION_LAG_MS: Final = 7 * _DAY_MS
 _MIN_GRACE_MS: Final = 10_000
-"""Outlasts the plans and lookups that readers cache."""
+"""The shortest time that a replaced segment stays. It outlasts the plans and lookups that readers cache."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """A segment expires by its newest record, so the limits on its size and span bound how long older ones overstay.
+    """The limits of a rewritten segment. It expires by its newest record, so its size and span bound how long older records overstay.
 
     Attributes:
-        merge_span_ms, compaction_span_ms: Between the timestamps by which its first and last input would have expired.
+        merge_span_ms, compaction_span_ms: The longest time between the timestamps by which its first and last input would have expired.
         compaction_lag_ms: A record is compacted at this age, whatever the dirty ratio.
         grace_ms: How long replaced segments stay in the store.
     """

@@ -20,7 +20,7 @@ BatchRule = Callable[[RecordBatch], RecordBatch | None]
 
 
 class Output:
-    """Implements `LogSource` once all batches are added.
+    """A rewritten segment that is being assembled. Once all batches are added, it implements `LogSource`.
 
     Attributes:
         is_changed: The rule has rewritten or dropped a batch.
@@ -33,7 +33,7 @@ class Output:
         file: IO[bytes],
         index_interval_bytes: int,
     ) -> None:
-        """`aborted`: the transactions whose markers are in the inputs."""
+        """`aborted` has the transactions whose markers are in the inputs."""
         self.inputs = inputs
         self.size_bytes = 0
         self.is_changed = False
@@ -42,7 +42,7 @@ class Output:
         self._indexes = IndexBuilder(inputs[0].start, index_interval_bytes)
 
     def add(self, batches: Iterable[RecordBatch], rule: BatchRule | None) -> None:
-        """Appends what the rule keeps. It blocks."""
+        """Appends the batches that the rule keeps. This blocks on the scratch file."""
         for batch in batches:
             kept = batch if rule is None else rule(batch)
             self.is_changed |= kept is not batch
@@ -55,7 +55,7 @@ class Output:
     def metadata(
         self, rewrite: SegmentRewrite, broker_id: int, now_ms: int
     ) -> RemoteLogSegmentMetadata:
-        """Under a new id. It has all offsets and leader epochs of the inputs, whatever records are left."""
+        """Returns the metadata under a new id. It covers all offsets and leader epochs of the inputs, whatever records are left."""
         segments = [segment for stretch in self.inputs for segment in stretch.segments]
         epochs: dict[int, int] = {}
         for segment in segments:
@@ -90,7 +90,6 @@ class Output:
         )
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
-        """The batches."""
         await asyncio.to_thread(self._file.seek, 0)
         while piece := await asyncio.to_thread(self._file.read, _PIECE_BYTES):
             yield piece

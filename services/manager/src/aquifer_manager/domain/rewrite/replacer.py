@@ -29,7 +29,7 @@ logger = structlog.get_logger(__name__)
 
 
 class Replacer:
-    """Works on any partition, and keeps no state."""
+    """Replaces remote segments of any partition. It keeps no state."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Replacer:
     async def replace(
         self, replacement: Replacement, data: LogSegmentData, *, keep_inputs_ms: int
     ) -> RemoteLogSegmentMetadata:
-        """Returns the finished output.
+        """Uploads the output, commits it in place of the inputs, and returns its finished metadata.
 
         Raises:
             AquiferError: Either the inputs or the output serve the offsets; a listing shows which.

@@ -1,4 +1,4 @@
-"""Carries out the merges and the round of compaction that a backlog names."""
+"""Carries out the merges and the compaction that a backlog names."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -29,11 +29,11 @@ from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewriteParts:
-    """What runs share.
+    """The components that rewrite runs share.
 
     Attributes:
         scratch: Opens an empty file that is gone once it is closed.
-        buffer_bytes: The most memory for the keys of one round.
+        buffer_bytes: The maximum memory for the keys of one compaction pass.
     """
 
     registry: Registry
@@ -46,7 +46,7 @@ class RewriteParts:
 
 
 class RewriteRun:
-    """Its methods raise `AquiferError`; the segments that were replaced until then stay so."""
+    """One run of rewrites for a partition. If a method raises `AquiferError`, the segments replaced until then stay replaced."""
 
     def __init__(self, parts: RewriteParts, backlog: Backlog) -> None:
         self.actions: list[TaskAction] = []
@@ -71,7 +71,7 @@ class RewriteRun:
             await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
 
     async def compact(self, stretches: Sequence[Stretch]) -> None:
-        """One round. Oldest first, so that a value is gone before its tombstone, and data before its marker."""
+        """Makes one compaction pass, oldest first, so that a value is gone before its tombstone, and data before its marker."""
         with self._span("compact", stretches):
             transactions = [await self._inputs.transactions(stretch) for stretch in stretches]
             batches = await self._index(stretches, transactions)
@@ -85,7 +85,7 @@ class RewriteRun:
     async def _index(
         self, stretches: Sequence[Stretch], transactions: Sequence[Transactions]
     ) -> BatchFilter:
-        """A filter that knows the latest offset of each key that is new since the last round."""
+        """Builds a filter that knows the latest offset of each key that is new since the last compaction."""
         start, end = first_dirty_offset(stretches), _decided_until(stretches, transactions)
         if end <= start < stretches[-1].stop:
             raise PreconditionError(
@@ -166,7 +166,7 @@ class RewriteRun:
             producer_snapshot=await self._inputs.at_end(group[-1], IndexType.PRODUCER_SNAPSHOT),
             leader_epochs=await self._inputs.at_end(group[-1], IndexType.LEADER_EPOCH) or b"",
         )
-        # Released records are the same under every leader, so a long round outlasts a change of it.
+        # Released records are the same under every leader, so a long compaction may continue under a new one.
         if (leader := parts.registry.leader(self._tip)) is None:
             raise NotLeaderError(
                 f"the leader of {self._tip} is no longer registered with this manager"
@@ -193,7 +193,7 @@ class RewriteRun:
 
 
 def first_dirty_offset(stretches: Sequence[Stretch]) -> int:
-    """Where the last round ended."""
+    """Returns the offset at which the last compaction ended."""
     dirty = (
         max(stretch.start, stretch.rewrite.compacted_below)
         for stretch in stretches
@@ -221,7 +221,7 @@ def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transact
 
 
 def _check_outcomes(group: Sequence[Stretch], transactions: Sequence[Transactions]) -> None:
-    """A merge keeps only the last snapshot, so an abort must not be known from an earlier one alone."""
+    """Refuses a merge that would lose an abort. A merge keeps only the last snapshot, so no abort may be known from an earlier one alone."""
     kept = [
         *(entry for of_stretch in transactions for entry in of_stretch.aborted),
         *_aborted_later(transactions[-1]),

@@ -16,8 +16,8 @@ class Stretch:
     """One segment, or copies that overlap, which can only be replaced together.
 
     Attributes:
-        stop: The offset after it.
-        is_in_lineage: Every record of it belongs to the leader's log.
+        stop: The offset after the last one.
+        is_in_lineage: Whether every record belongs to the leader's log.
     """
 
     segments: Sequence[RemoteLogSegmentMetadata]
@@ -27,17 +27,16 @@ class Stretch:
 
     @cached_property
     def size_bytes(self) -> int:
-        """Of all its segments."""
         return sum(segment.segment_size_bytes for segment in self.segments)
 
     @cached_property
     def newest_ms(self) -> int:
-        """The timestamp by which it expires."""
+        """The timestamp by which the stretch expires."""
         return max(segment.age_mark_ms for segment in self.segments)
 
     @cached_property
     def rewrite(self) -> SegmentRewrite:
-        """What holds for all of it. Overlapping copies count as neither compacted nor free of deleted records."""
+        """The rewrite history of the whole stretch. Overlapping copies count as neither compacted nor free of deleted records."""
         known = [
             segment.rewrite or SegmentRewrite(oldest_timestamp_ms=segment.age_mark_ms)
             for segment in self.segments
@@ -51,11 +50,11 @@ class Stretch:
 
     @property
     def is_dirty(self) -> bool:
-        """Whether it has records whose keys compaction has not seen."""
+        """Whether the stretch has records whose keys compaction has not seen."""
         return self.rewrite.compacted_below < self.stop
 
     def pieces(self) -> list[tuple[range, RemoteLogSegmentMetadata]]:
-        """Its offsets in order, each with the segment to read them from: the one of the latest generation."""
+        """Splits the offsets into ascending ranges, each with the segment of the latest generation that holds it."""
         pieces: list[tuple[range, RemoteLogSegmentMetadata]] = []
         for segment in sorted(self.segments, key=lambda segment: -segment.generation):
             whole = range(segment.start_offset, segment.end_offset + 1)
@@ -66,7 +65,7 @@ class Stretch:
 def find_stretches(
     listed: Iterable[RemoteLogSegmentMetadata], log: LogDescription
 ) -> list[Stretch]:
-    """Those that are released and have records at or above the log start. `listed` is ordered by start offset."""
+    """Groups segments, ordered by start offset, into the stretches that are released and have records at or above the log start."""
     found: list[Stretch] = []
     for segment in listed:
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
@@ -87,5 +86,5 @@ def find_stretches(
 
 
 def size_of(stretches: Iterable[Stretch]) -> int:
-    """Their bytes."""
+    """Returns the total bytes of the stretches."""
     return sum(stretch.size_bytes for stretch in stretches)

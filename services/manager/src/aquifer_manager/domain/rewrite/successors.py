@@ -21,7 +21,7 @@ from aquifer_manager.domain.partitions.segment_pages import listed_segments
 
 
 def is_replaced(segment: RemoteLogSegmentMetadata) -> bool:
-    """Whether a rewrite or a rebuild has retired it, and no attempt to delete it has begun."""
+    """Whether a rewrite or a rebuild has retired a segment, and no attempt to delete it has begun."""
     return (
         segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
         and segment.broker_id == REPLACED_BROKER_ID
@@ -29,7 +29,7 @@ def is_replaced(segment: RemoteLogSegmentMetadata) -> bool:
 
 
 def offsets_of(segment: RemoteLogSegmentMetadata, log_start_offset: int = 0) -> range:
-    """Its offsets from the log start on."""
+    """Returns a segment's offsets from the log start on."""
     return range(max(segment.start_offset, log_start_offset), segment.end_offset + 1)
 
 
@@ -44,7 +44,7 @@ async def seen_in_store(
 
 
 class Successors:
-    """Looks at each successor once per call."""
+    """Checks that the successors of replaced segments are in the store. One call looks at each successor once."""
 
     def __init__(self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager) -> None:
         self._storage = storage
@@ -53,7 +53,7 @@ class Successors:
     async def deletable(
         self, candidates: Sequence[RetentionCandidate], log_start_offset: int
     ) -> tuple[list[RetentionCandidate], list[AquiferError]]:
-        """The candidates of one partition that may go, and an error for each that is the only holder of some offsets.
+        """Returns the candidates of one partition that may be deleted, and an error for each that is the only holder of some offsets.
 
         Raises:
             AquiferError: Metadata or the store did not respond.

@@ -28,14 +28,14 @@ from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutco
 
 _STUCK_MS: Final = 3_600_000
 _MAX_WAIT_MS: Final = 6 * 3_600_000
-"""Another manager may have copied segments meanwhile."""
+"""The longest time between two checks, because another manager may have copied segments meanwhile."""
 _MERGES_PER_RUN: Final = 16
-_LARGE_ROUND_OFFSETS: Final = 100_000
-"""Rounds with more new records take turns, which bounds the memory for keys."""
+_LARGE_COMPACTION_OFFSETS: Final = 100_000
+"""Compactions with more new offsets than this run one at a time, which bounds the memory for keys."""
 
 
 class RewriteTask:
-    """Lists a partition's segments only when something may be due, because most runs have nothing to do."""
+    """Runs a partition's rewrites. It lists the segments only when something may be due, because most runs have nothing to do."""
 
     def __init__(
         self,
@@ -46,16 +46,16 @@ class RewriteTask:
         overrides: RetentionOverrides,
         may_merge: bool,
     ) -> None:
-        """`may_merge`: False leaves only compaction."""
+        """If `may_merge` is False, the task only compacts."""
         self._parts = parts
         self._logs = logs
         self._metadata = metadata
         self._overrides = overrides
         self.may_merge = may_merge
-        self._large_round = asyncio.Lock()
+        self._large_compaction = asyncio.Lock()
 
     async def run(self, key: TaskKey) -> TaskOutcome:
-        """One run.
+        """Merges or compacts what is due.
 
         Raises:
             AquiferError: A rewrite failed, or compaction has been blocked for an hour. Nothing is lost.
@@ -73,7 +73,7 @@ class RewriteTask:
                 raise
 
     async def survey(self, assignment: Assignment) -> tuple[Backlog, str]:
-        """What a diskless partition needs, and what blocks that. Changes nothing.
+        """Returns the rewrites that a partition needs, and what blocks them or else an empty text. Changes nothing.
 
         Raises:
             AquiferError: The leader or metadata did not respond.
@@ -133,10 +133,10 @@ class RewriteTask:
         run, stretches = RewriteRun(self._parts, backlog), backlog.compaction
         if stretches:
             turn: AbstractAsyncContextManager[None] = nullcontext()
-            if stretches[-1].stop - first_dirty_offset(stretches) > _LARGE_ROUND_OFFSETS:
-                if self._large_round.locked():
+            if stretches[-1].stop - first_dirty_offset(stretches) > _LARGE_COMPACTION_OFFSETS:
+                if self._large_compaction.locked():
                     return TaskOutcome(deferred=Deferral.COMPACTION_MEMORY)
-                turn = self._large_round
+                turn = self._large_compaction
             async with turn:
                 await run.compact(stretches)
         else:
@@ -160,7 +160,7 @@ class RewriteTask:
 
 
 async def _merge(run: RewriteRun, backlog: Backlog) -> None:
-    """A damaged segment does not keep the others from being merged."""
+    """Runs the due merges. A damaged segment does not keep the others from being merged."""
     failures: list[AquiferError] = []
     for group in backlog.merges:
         try:
@@ -179,7 +179,7 @@ async def _merge(run: RewriteRun, backlog: Backlog) -> None:
 
 
 def _check_not_stuck(assignment: Assignment, backlog: Backlog, obstacle: str, now_ms: int) -> None:
-    """A run that fails is a finding."""
+    """Fails a run that has been blocked for too long, so that the operator sees it as a finding."""
     blocked_ms = now_ms - (assignment.work.rewrite_blocked_ms or now_ms)
     if blocked_ms > _STUCK_MS + backlog.limits.grace_ms:
         raise PreconditionError(

@@ -76,11 +76,8 @@ class TaskLane:
     ) -> None:
         """Configures the lane; `run` starts it.
 
-        Args:
-            settings: size, interval, backoff, deadline.
-            gate: blocks unrequested runs; None blocks nothing.
-            lent: returns the slots lent by waiting runs minus those borrowed; call `wake` when it
-                changes.
+        `gate` blocks the runs that nobody requested. `lent` returns the slots that stalled runs have lent out, minus those
+        borrowed; call `wake` when it changes.
         """
         self.name = name
         self._runner = runner

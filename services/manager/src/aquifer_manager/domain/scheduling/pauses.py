@@ -35,13 +35,7 @@ class PausedTasks:
     def __init__(
         self, metadata: RemoteLogMetadataManager, *, clock: Clock, fresh_for_s: float
     ) -> None:
-        """Nothing is known yet.
-
-        Args:
-            metadata: stores the pauses, if it supports them.
-            clock: for cache age and in-memory pauses.
-            fresh_for_s: no run begins on a response of that age.
-        """
+        """No run begins on cached pauses that are older than `fresh_for_s`."""
         self._metadata = metadata if isinstance(metadata, TaskPauses) else None
         self._clock = clock
         self._fresh_for_s = fresh_for_s
@@ -90,10 +84,7 @@ class PausedTasks:
     async def pause(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> bool:
-        """Pauses here at once, then for all managers; idempotent.
-
-        Returns:
-            Whether the pause is durable.
+        """Pauses this manager's tasks at once, and then those of all managers. Returns whether the pause is durable. Idempotent.
 
         Raises:
             InvalidRequestError: see `check_new_pauses`.
@@ -127,10 +118,7 @@ class PausedTasks:
         return True
 
     async def resume(self, targets: Collection[PauseTarget]) -> bool:
-        """Ends pauses for all managers; idempotent.
-
-        Returns:
-            Whether the pause is durable.
+        """Ends pauses for all managers. Returns whether the change is durable. Idempotent.
 
         Raises:
             RemoteStorageUnavailableError: metadata could not be updated; the pause remains.

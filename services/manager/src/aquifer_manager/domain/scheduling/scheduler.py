@@ -19,7 +19,7 @@ _PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION, TaskType.REWRI
 
 
 class Scheduler:
-    """Lanes by kind of task. While the context is open tasks run; leaving it lets runs in progress end within the grace."""
+    """Runs one lane per task type while its context is open. On exit, runs in progress get the grace period to end."""
 
     def __init__(
         self,

@@ -76,7 +76,7 @@ class Coverages:
 
 
 def _local_ranges(log: LogDescription) -> dict[int, tuple[int, int]]:
-    """Leader epoch -> offsets of it that the local log holds, and keeps until they are copied."""
+    """Returns, for each leader epoch, the offsets that the local log holds and keeps until they are copied."""
     starts = [entry.start_offset for entry in log.leader_epochs] + [log.log_end_offset]
     kept_from = max(log.local_log_start_offset, log.highest_remote_offset + 1)
     return {

@@ -10,9 +10,9 @@ from aquifer_manager.domain.rewrite.successors import offsets_of
 
 
 def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list[RolledSegment]:
-    """The stable local segments that share offsets with it, in the same leader epochs.
+    """Returns the stable local segments that share offsets with a remote segment, in the same leader epochs.
 
-    None stands in for a compacted segment, because it has the values that compaction has erased.
+    A compacted segment has no local copies, because local segments still have the values that compaction has erased.
     """
     wanted = offsets_of(segment, log.log_start_offset)
     if segment.is_compacted:

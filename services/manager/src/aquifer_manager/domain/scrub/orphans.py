@@ -18,7 +18,7 @@ class ExtraReason(StrEnum):
     """Why a stored segment is extra; the first three are proof enough to remove it."""
 
     DELETED_IN_METADATA = "DELETED_IN_METADATA"
-    """Its history ends with DELETE_SEGMENT_FINISHED."""
+    """The segment's history ends with DELETE_SEGMENT_FINISHED."""
     PARTITION_DELETED = "PARTITION_DELETED"
     """The deletion of its partition has finished."""
     NOT_IN_METADATA = "NOT_IN_METADATA"
@@ -52,10 +52,7 @@ class PartitionKnowledge:
 async def partition_knowledge(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition, epochs: Iterable[int]
 ) -> PartitionKnowledge:
-    """Load a partition's metadata other than its listed segments.
-
-    Args:
-        epochs: leader epochs that may have had copies.
+    """Loads what metadata knows of a partition besides its segments. `epochs` are the leader epochs that may have had copies.
 
     Raises:
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
@@ -87,8 +84,7 @@ async def classify_extra(
     """Classify a stored segment; None if metadata has it in any state but deleted.
 
     Args:
-        metadata: provides the segment's history and its partition.
-        segment: as described by its manifest.
+        segment: the metadata in its manifest.
         coverage: its coverage by segments that are both in metadata and in the store.
         log: the leader's log, if available.
         any_listed: metadata has segments of the partition whose objects exist.

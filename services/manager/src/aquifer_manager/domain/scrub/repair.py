@@ -47,11 +47,11 @@ _LOCAL_SEGMENTS_AT_ONCE = 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Sources:
-    """What has records of a lost segment.
+    """The local and replaced segments that have records of a lost segment.
 
     Attributes:
-        is_whole: Together they have all its records.
-        needs_roll: The leader's active segment has some.
+        is_whole: Whether they have all its records between them.
+        needs_roll: Whether the leader's active segment has some of the records.
     """
 
     log: LogDescription
@@ -76,13 +76,6 @@ class ScrubRepair:
         limits: CopyRateLimits,
         clock: Clock,
     ) -> None:
-        """Initialize.
-
-        Args:
-            storage: where orphans are removed.
-            metadata: where segments are looked up again.
-            deletion: removes a lost copy from metadata.
-        """
         self._registry = registry
         self._logs = logs
         self._storage = storage
@@ -103,12 +96,7 @@ class ScrubRepair:
             return None
 
     async def advise(self, finding: TaskAction, coverage: Coverage) -> TaskAction:
-        """Adds the possible remedy to a finding.
-
-        Args:
-            finding: missing or corrupt.
-            coverage: its segment's coverage by intact segments.
-        """
+        """Adds the possible remedy to a missing or corrupt segment's finding, given its coverage by intact segments."""
         if finding.action is not ActionKind.MISSING:
             return finding
         segment = finding.segment
@@ -195,7 +183,7 @@ class ScrubRepair:
     async def _copy_again(
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
     ) -> bool:
-        """Returns whether the copies have all its records. If they cannot, `parts` says whether to make them."""
+        """Copies a lost segment's records again, and returns whether that restored all. An incomplete copy is made only with `parts`."""
         tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
         await self._logs.prepare(assignment)
         sources = await self._sources(assignment, segment)
@@ -220,7 +208,7 @@ class ScrubRepair:
         return sources.is_whole
 
     async def _sources(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> _Sources:
-        """The segments that it replaced, and the leader's for the offsets that those lack."""
+        """Finds the segments that a lost one replaced, and the leader's segments for the offsets that those lack."""
         log = await self._local_log(assignment, segment)
         wanted, replaced = (
             offsets_of(segment, log.log_start_offset),

@@ -25,7 +25,7 @@ _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
 class ReplacedCopies:
-    """Its methods raise `AquiferError` if metadata or the store fails."""
+    """Finds and restores the segments that a lost one replaced. Methods raise `AquiferError` if metadata or the store fails."""
 
     def __init__(
         self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, clock: Clock
@@ -35,7 +35,7 @@ class ReplacedCopies:
         self._clock = clock
 
     async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
-        """The replaced segments within its offsets that are intact, and can return no erased key."""
+        """Returns the replaced segments within a lost one's offsets that are intact and cannot bring back an erased key."""
         if not lost.generation:
             return []
         async with closing(
@@ -68,7 +68,7 @@ class ReplacedCopies:
         ]
 
     async def copy(self, assignment: Assignment, segment: RemoteLogSegmentMetadata) -> None:
-        """Stores it under a new id, because a deletion that has started cannot be taken back."""
+        """Stores a replaced segment under a new id, because a deletion that has started cannot be taken back."""
         copy = replace(
             segment,
             segment_id=RemoteLogSegmentId.generate(segment.topic_id_partition),

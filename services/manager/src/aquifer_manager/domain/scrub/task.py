@@ -84,7 +84,7 @@ class ScrubTask:
         discard_lost: bool = False,
         gaps: Sequence[range] = (),
     ) -> TaskOutcome:
-        """One scrub.
+        """Scrubs one partition.
 
         Args:
             key: the partition, which may be unregistered or deleted.
@@ -146,7 +146,7 @@ class ScrubTask:
         return _Checked(findings=found)
 
     async def _last_start_offset(self, tip: TopicIdPartition) -> int:
-        """Upper bound of the scan, since copying may outpace it."""
+        """Returns the start offset of the last listed segment. The scan ends there, since copying may outpace it."""
         last = -1
         async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
@@ -222,7 +222,7 @@ class ScrubTask:
         return None
 
     async def _noted_if_readable(self, finding: TaskAction) -> TaskAction:
-        """A segment can outlive its manifest or some of its chunks. Accepting the loss gives up the rest too."""
+        """Adds a warning if part of a damaged segment is still readable, because accepting the loss gives up that part too."""
         if finding.action is ActionKind.EXTRA or finding.remedy is not Remedy.NONE:
             return finding
         segment = finding.segment
