@@ -96,7 +96,7 @@ class AuditServicer(AuditServiceServicer):
     async def ListEarlyDeletions(
         self, request: pb.ListEarlyDeletionsRequest, context: object
     ) -> pb.ListEarlyDeletionsResponse:
-        found = await self._store.early_deletions(
+        deletions = await self._store.early_deletions(
             {
                 uuid_from_pb(key, "retention_ms"): retention_ms
                 for key, retention_ms in request.retention_ms.items()
@@ -105,7 +105,7 @@ class AuditServicer(AuditServiceServicer):
         return pb.ListEarlyDeletionsResponse(
             partitions=[
                 pb.EarlyDeletion(**preview._asdict() | {"topic_id": str(preview.topic_id)})
-                for preview in found
+                for preview in deletions
             ]
         )
 

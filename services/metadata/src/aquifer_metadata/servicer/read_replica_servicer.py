@@ -37,14 +37,14 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     async def ListSourceTopics(
         self, request: pb.ListSourceTopicsRequest, context: object
     ) -> AsyncIterator[pb.ListSourceTopicsResponse]:
-        found = await self._source.topics(
+        source = await self._source.topics(
             request.cluster_id and checked_cluster_id(request.cluster_id)
         )
-        for start in range(0, len(found.topics) or 1, _PAGE):
+        for start in range(0, len(source.topics) or 1, _PAGE):
             yield pb.ListSourceTopicsResponse(
-                cluster_id=found.cluster_id,
-                apache_kafka=found.is_apache_kafka,
-                topics=map(source_topic_to_pb, found.topics[start : start + _PAGE]),
+                cluster_id=source.cluster_id,
+                apache_kafka=source.is_apache_kafka,
+                topics=map(source_topic_to_pb, source.topics[start : start + _PAGE]),
             )
 
     async def DescribeSourceRanges(
@@ -55,8 +55,8 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
             raise InvalidRequestError("topic_ids and partitions must have the same length")
         ids = {topic_id: uuid_from_pb(topic_id, "topic_ids") for topic_id in set(request.topic_ids)}
         wanted = zip(map(ids.__getitem__, request.topic_ids), request.partitions, strict=True)
-        found = await self._source.ranges(list(wanted))
-        return pb.DescribeSourceRangesResponse(ranges=map(source_range_to_pb, found))
+        ranges = await self._source.ranges(list(wanted))
+        return pb.DescribeSourceRangesResponse(ranges=map(source_range_to_pb, ranges))
 
 
 class ReadReplicaServicer(ReadReplicaServiceServicer):

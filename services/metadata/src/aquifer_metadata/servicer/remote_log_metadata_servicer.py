@@ -97,10 +97,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetRemoteLogSegmentMetadata(
         self, request: pb.GetRemoteLogSegmentMetadataRequest, context: object
     ) -> pb.GetRemoteLogSegmentMetadataResponse:
-        found = await self._manager.remote_log_segment_metadata(
+        segment = await self._manager.remote_log_segment_metadata(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
-        return pb.GetRemoteLogSegmentMetadataResponse(metadata=_to_pb(found))
+        return pb.GetRemoteLogSegmentMetadataResponse(metadata=_to_pb(segment))
 
     async def GetHighestOffsetForEpoch(
         self, request: pb.GetHighestOffsetForEpochRequest, context: object
@@ -151,39 +151,37 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetNextSegmentWithTxnIndex(
         self, request: pb.GetNextSegmentWithTxnIndexRequest, context: object
     ) -> pb.GetNextSegmentWithTxnIndexResponse:
-        found = await self._manager.next_segment_with_txn_index(
+        segment = await self._manager.next_segment_with_txn_index(
             await self._owned(request.topic_id_partition), request.leader_epoch, request.offset
         )
-        return pb.GetNextSegmentWithTxnIndexResponse(metadata=_to_pb(found))
+        return pb.GetNextSegmentWithTxnIndexResponse(metadata=_to_pb(segment))
 
     async def GetSegmentRun(
         self, request: pb.GetSegmentRunRequest, context: object
     ) -> pb.GetSegmentRunResponse:
         if not isinstance(self._manager, SegmentRuns):
             raise PreconditionError("the metadata backend does not support segment runs")
-        found = await self._manager.segment_run(
+        run = await self._manager.segment_run(
             await self._owned(request.topic_id_partition),
             request.leader_epoch,
             request.offset,
             request.max_bytes,
         )
         return pb.GetSegmentRunResponse(
-            segments=first_that_fit(
-                map(convert.segment_metadata_to_pb, found.segments), _RUN_BYTES
-            ),
-            may_have_transactions=found.may_have_transactions,
+            segments=first_that_fit(map(convert.segment_metadata_to_pb, run.segments), _RUN_BYTES),
+            may_have_transactions=run.may_have_transactions,
         )
 
     async def FindSegmentForTimestamp(
         self, request: pb.FindSegmentForTimestampRequest, context: object
     ) -> pb.FindSegmentForTimestampResponse:
-        found = await self._manager.find_segment_for_timestamp(
+        segment = await self._manager.find_segment_for_timestamp(
             await self._owned(request.topic_id_partition),
             convert.lineage_from_pb(request.lineage),
             request.timestamp_ms,
             request.min_end_offset,
         )
-        return pb.FindSegmentForTimestampResponse(metadata=_to_pb(found))
+        return pb.FindSegmentForTimestampResponse(metadata=_to_pb(segment))
 
     async def OnPartitionLeadershipChanges(
         self, request: pb.OnPartitionLeadershipChangesRequest, context: object
@@ -254,11 +252,11 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
         await self._check_owned(*(tip for tip, _ in asked))
-        found = await self._manager.partition_summaries(asked)
+        summaries = await self._manager.partition_summaries(asked)
         return pb.SummarizePartitionsResponse(
             partitions=[
                 summary_to_pb(summary, known)
-                for summary, (_, known) in zip(found, asked, strict=True)
+                for summary, (_, known) in zip(summaries, asked, strict=True)
             ]
         )
 
@@ -313,5 +311,5 @@ def _leader_epoch(
     return request.leader_epoch if request.HasField("leader_epoch") else None
 
 
-def _to_pb(found: RemoteLogSegmentMetadata | None) -> Any:
-    return None if found is None else convert.segment_metadata_to_pb(found)
+def _to_pb(segment: RemoteLogSegmentMetadata | None) -> Any:
+    return None if segment is None else convert.segment_metadata_to_pb(segment)

@@ -22,18 +22,18 @@ class TransactionServicer(TransactionServiceServicer):
     async def AcquireTransaction(
         self, request: pb.AcquireTransactionRequest, context: object
     ) -> pb.AcquireTransactionResponse:
-        found = await self._log.acquire(
+        state = await self._log.acquire(
             request.transactional_id, coordination_of(request.coordinator)
         )
         return pb.AcquireTransactionResponse(
-            transaction=transaction_to_pb(found) if found else None
+            transaction=transaction_to_pb(state) if state else None
         )
 
     async def GetTransaction(
         self, request: pb.GetTransactionRequest, context: object
     ) -> pb.GetTransactionResponse:
-        found = await self._log.get(request.transactional_id)
-        return pb.GetTransactionResponse(transaction=transaction_to_pb(found) if found else None)
+        state = await self._log.get(request.transactional_id)
+        return pb.GetTransactionResponse(transaction=transaction_to_pb(state) if state else None)
 
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: object
@@ -44,8 +44,8 @@ class TransactionServicer(TransactionServiceServicer):
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, context: object
     ) -> AsyncIterator[pb.ListTransactionsResponse]:
-        async for found in self._log.scan(unfinished_only=request.unfinished_only):
-            for page in pages(map(transaction_to_pb, found)):
+        async for states in self._log.scan(unfinished_only=request.unfinished_only):
+            for page in pages(map(transaction_to_pb, states)):
                 yield pb.ListTransactionsResponse(transactions=page)
 
     async def ExpireTransactions(

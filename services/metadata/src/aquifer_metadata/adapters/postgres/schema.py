@@ -84,8 +84,8 @@ async def migrate(
     """
     async with Database(options) as database:
         (await database.read(describe_server)).check()
-        found = await database.read(lambda connection: connection.run_sync(_current_revision))
-    if revision == "head" and found == head_revision():
+        current = await database.read(lambda connection: connection.run_sync(_current_revision))
+    if revision == "head" and current == head_revision():
         logger.info("schema_migrated", revision=revision)
         return
     engine = create_engine(
@@ -108,7 +108,7 @@ async def migrate(
             raise RemoteStorageUnavailableError(
                 message, reason=ErrorReason.DATABASE_UNAVAILABLE
             ) from error
-        raise _mismatch(found, message) from error
+        raise _mismatch(current, message) from error
     except (CommandError, RevisionError) as error:
         raise InvalidConfigurationError(
             f"cannot migrate to {revision!r}: {error}; use head, base or a revision up to {head_revision()}"
@@ -129,18 +129,18 @@ async def check_schema(database: Database) -> None:
     server.check()
     for problem in server.warnings():
         logger.warning("database_unsuitable", problem=problem)
-    found = await database.read(lambda connection: connection.run_sync(_current_revision))
+    current = await database.read(lambda connection: connection.run_sync(_current_revision))
     expected = head_revision()
-    if found == expected:
+    if current == expected:
         return
     known = {script.revision for script in _scripts().walk_revisions()}
     remedy = (
         "run `aquifer-metadata migrate`"
-        if found is None or found in known
+        if current is None or current in known
         else "it is newer: upgrade this service"
     )
     raise _mismatch(
-        found, f"the database schema is {found}, this service needs {expected}; {remedy}"
+        current, f"the database schema is {current}, this service needs {expected}; {remedy}"
     )
 
 
@@ -224,26 +224,26 @@ def _first_cause(error: BaseException) -> BaseException:
 
 async def _lock_timeout_error(connection: AsyncConnection) -> PreconditionError:
     await connection.rollback()
-    found = await connection.run_sync(_current_revision)
+    current = await connection.run_sync(_current_revision)
     holders = await _oldest_holders(connection)
     return PreconditionError(
-        f"timed out waiting to lock a table for migration; the schema is intact at {found}"
+        f"timed out waiting to lock a table for migration; the schema is intact at {current}"
         f" and still serves traffic. {holders}; wait for it or stop it with"
         " pg_terminate_backend, then run `aquifer-metadata migrate` again",
         reason=ErrorReason.SCHEMA_MISMATCH,
-        metadata={"found": found or "", "expected": head_revision()},
+        metadata={"found": current or "", "expected": head_revision()},
     )
 
 
 async def _oldest_holders(connection: AsyncConnection) -> str:
     """Describes the sessions that probably block the migration."""
     rows = await connection.execute(_OLDEST_HOLDERS, {"tables": list(metadata.tables)})
-    found = [
+    holders = [
         f"process {row.pid} ({row.application_name or 'unnamed'}) has been using"
         f" {row.relname or 'the database'} for {row.age_s} s"
         for row in rows
     ]
-    return "; ".join(found) or "The lock has since been released"
+    return "; ".join(holders) or "The lock has since been released"
 
 
 def _current_revision(connection: Connection) -> str | None:
@@ -251,12 +251,12 @@ def _current_revision(connection: Connection) -> str | None:
 
 
 def _refuse_newer(connection: Connection) -> None:
-    found = _current_revision(connection)
+    current = _current_revision(connection)
     known = {script.revision for script in _scripts().walk_revisions()}
-    if found is not None and found not in known:
+    if current is not None and current not in known:
         raise _mismatch(
-            found,
-            f"the database schema is {found}, which this service does not know; upgrade this service",
+            current,
+            f"the database schema is {current}, which this service does not know; upgrade this service",
         )
 
 
@@ -283,9 +283,9 @@ def _is_back(revision: str, current: str | None) -> bool:
     return revision in older
 
 
-def _mismatch(found: str | None, message: str) -> PreconditionError:
+def _mismatch(current: str | None, message: str) -> PreconditionError:
     return PreconditionError(
         message,
         reason=ErrorReason.SCHEMA_MISMATCH,
-        metadata={"found": found or "", "expected": head_revision()},
+        metadata={"found": current or "", "expected": head_revision()},
     )

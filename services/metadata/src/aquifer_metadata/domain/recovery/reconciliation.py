@@ -157,14 +157,14 @@ def select_topics(
         unproven: Ids whose remote segments may be another cluster's. Only a local log or the journal shows that they are not.
         journal: Partitions in the rebuilt journal.
     """
-    found = {
+    by_id = {
         topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
         for topic in restored
     }
     ids_by_name = {topic.name: topic.topic_id for topic in restored}
 
     def evidence(topic_id: KafkaUuid, name: str) -> TopicEvidence:
-        return found.setdefault(topic_id, TopicEvidence(topic_id=topic_id, name=name))
+        return by_id.setdefault(topic_id, TopicEvidence(topic_id=topic_id, name=name))
 
     for report in reports:
         for log in report.logs:
@@ -176,12 +176,12 @@ def select_topics(
         evidence(partition.topic_id, partition.topic).remote[partition.partition] = partition
     for rebuilt in journal:
         evidence(rebuilt.topic_id, rebuilt.topic).journal[rebuilt.partition] = rebuilt
-    in_use = {candidate.topic_id for candidate in found.values() if candidate.local}
+    in_use = {candidate.topic_id for candidate in by_id.values() if candidate.local}
     for broker_id, log in _strays(reports):
         _consider_stray(evidence(KafkaUuid.parse(log.topic_id), log.topic), broker_id, log)
 
     by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
-    for candidate in found.values():
+    for candidate in by_id.values():
         candidate.local |= candidate.strays
         foreign = not (candidate.local or candidate.journal) and (
             candidate.topic_id in unproven

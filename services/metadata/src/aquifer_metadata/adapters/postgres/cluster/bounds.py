@@ -116,10 +116,10 @@ async def accept_losses(
         .order_by(columns.partition)
         .with_for_update()
     )
-    found = map(_stored, await connection.execute(query))
+    stored = map(_stored, await connection.execute(query))
     accepted = [
         reported._replace(known=reported.known.accepted())
-        for reported in found
+        for reported in stored
         if reported.partition in partitions
     ]
     await record_bounds(connection, accepted)

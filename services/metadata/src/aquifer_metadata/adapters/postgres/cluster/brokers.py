@@ -109,19 +109,23 @@ class SqlBrokerStore:
         async def work(connection: AsyncConnection) -> Lease:
             changes = await cluster_log.begin(connection)
             await check_not_recovering(connection)
-            found = await self._find(connection, broker_.broker_id, lock=True)
-            if found is not None and found.incarnation == broker_.incarnation and found.alive:
-                return await self._registered_again(changes, found, broker_)
+            existing = await self._find(connection, broker_.broker_id, lock=True)
+            if (
+                existing is not None
+                and existing.incarnation == broker_.incarnation
+                and existing.alive
+            ):
+                return await self._registered_again(changes, existing, broker_)
             await check_may_register(connection, broker_)
             await check_same_kind(connection, broker_)
-            if found is not None:
-                _refuse_older(found, broker_)
-                stateless.check_successor(broker_, broker_from_row(found))
+            if existing is not None:
+                _refuse_older(existing, broker_)
+                stateless.check_successor(broker_, broker_from_row(existing))
             else:
                 registered = await connection.execute(select(func.count()).select_from(broker))
                 BROKERS.check(registered.scalar_one() + 1)
-            await broker_claims.redeem(connection, broker_, found, longest=self._longest_lease)
-            return await self._registered(changes, found, broker_)
+            await broker_claims.redeem(connection, broker_, existing, longest=self._longest_lease)
+            return await self._registered(changes, existing, broker_)
 
         registration = await self._database.write(work)
         self._signal.changed(CLUSTER)
@@ -154,8 +158,8 @@ class SqlBrokerStore:
 
         async def work(connection: AsyncConnection) -> bool:
             changes = await cluster_log.begin(connection)
-            found = await self._find(connection, broker_id, lock=True)
-            if found is None or not found.alive or found.broker_epoch != broker_epoch:
+            existing = await self._find(connection, broker_id, lock=True)
+            if existing is None or not existing.alive or existing.broker_epoch != broker_epoch:
                 return False
             await _end_leases(changes, [broker_id], orderly=True)
             await changes.finish()
@@ -168,8 +172,8 @@ class SqlBrokerStore:
 
         async def work(connection: AsyncConnection) -> None:
             changes = await cluster_log.begin(connection)
-            found = await self._find(connection, broker_id, lock=True)
-            if found is None:
+            existing = await self._find(connection, broker_id, lock=True)
+            if existing is None:
                 raise RemoteResourceNotFoundError(
                     f"broker {broker_id} is not registered",
                     reason=ErrorReason.BROKER_NOT_FOUND,
@@ -181,7 +185,7 @@ class SqlBrokerStore:
                     f"broker {broker_id} still has replicas ({len(replicas)}, including"
                     f" {replicas[0].topic}-{replicas[0].state.partition}); reassign them first"
                 )
-            if found.alive:
+            if existing.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
             await _delete(changes, broker.c.broker_id == broker_id)
             await brokers_changed(changes, orderly=True)
@@ -238,7 +242,7 @@ class SqlBrokerStore:
         return func.clock_timestamp() + timedelta(milliseconds=self._length_ms(is_stateless))
 
     async def _registered_again(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any], announced: BrokerInfo
+        self, changes: cluster_log.ClusterTransaction, existing: Row[Any], announced: BrokerInfo
     ) -> Lease:
         """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
         brokers = await load_brokers(changes.connection)
@@ -248,7 +252,7 @@ class SqlBrokerStore:
             .where(broker.c.broker_id == announced.broker_id)
             .values(**broker_values(announced), lease_expires_at=lease_end)
         )
-        if broker_values(broker_from_row(found)) != broker_values(announced):
+        if broker_values(broker_from_row(existing)) != broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
             await apply_transition(
                 changes,
@@ -258,15 +262,20 @@ class SqlBrokerStore:
             )
             await move_homes(changes, brokers_before=brokers)
         await changes.finish()
-        return self._registration(changes, announced, found.broker_epoch)
+        return self._registration(changes, announced, existing.broker_epoch)
 
     async def _registered(
-        self, changes: cluster_log.ClusterTransaction, found: Row[Any] | None, announced: BrokerInfo
+        self,
+        changes: cluster_log.ClusterTransaction,
+        existing: Row[Any] | None,
+        announced: BrokerInfo,
     ) -> Lease:
         broker_epoch = changes.version + 1
         brokers = await load_brokers(changes.connection)
-        before = None if found is None else await load_broker_defaults(changes.connection)
-        replaced = [] if found is None else [*found.replaced_incarnations, found.incarnation]
+        before = None if existing is None else await load_broker_defaults(changes.connection)
+        replaced = (
+            [] if existing is None else [*existing.replaced_incarnations, existing.incarnation]
+        )
         values = {
             **broker_values(announced),
             "replaced_incarnations": replaced[-_REMEMBERED_INCARNATIONS:],
@@ -281,9 +290,9 @@ class SqlBrokerStore:
             .on_conflict_do_update(index_elements=[broker.c.broker_id], set_=values)
         )
         changes.broker_ids.add(announced.broker_id)
-        intact = found is not None and (
-            found.incarnation == announced.incarnation
-            or found.broker_epoch == announced.previous_broker_epoch
+        intact = existing is not None and (
+            existing.incarnation == announced.incarnation
+            or existing.broker_epoch == announced.previous_broker_epoch
         )
         await apply_transition(
             changes,
@@ -349,10 +358,10 @@ def _is_used(broker_id: int) -> ColumnElement[bool]:
     )
 
 
-def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:
+def _refuse_older(existing: Row[Any], announced: BrokerInfo) -> None:
     """Refuses a replaced process that reclaims its id while its successor is alive."""
-    older = announced.incarnation in found.replaced_incarnations
-    if older and found.alive and found.lease_is_live:
+    older = announced.incarnation in existing.replaced_incarnations
+    if older and existing.alive and existing.lease_is_live:
         raise PreconditionError(
             f"broker {announced.broker_id} has been taken over by a newer process",
             reason=ErrorReason.STALE_BROKER_EPOCH,
@@ -360,12 +369,12 @@ def _refuse_older(found: Row[Any], announced: BrokerInfo) -> None:
         )
 
 
-def _refuse_heartbeat(found: Row[Any] | None, broker_id: int, broker_epoch: int) -> None:
+def _refuse_heartbeat(existing: Row[Any] | None, broker_id: int, broker_epoch: int) -> None:
     metadata = {"brokerId": str(broker_id)}
-    if found is not None and found.broker_epoch > broker_epoch:
+    if existing is not None and existing.broker_epoch > broker_epoch:
         raise PreconditionError(
             f"broker {broker_id} has registered again: epoch {broker_epoch} was replaced by"
-            f" {found.broker_epoch}",
+            f" {existing.broker_epoch}",
             reason=ErrorReason.STALE_BROKER_EPOCH,
             metadata=metadata,
         )

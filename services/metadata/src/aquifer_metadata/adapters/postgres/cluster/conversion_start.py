@@ -27,11 +27,11 @@ async def admit_conversion(
 ) -> None:
     """Raises `InvalidConfigurationError` if a change begins a conversion that cannot work, or cancels one at the cost of records."""
     if conversion_of(after) and not conversion_of(before):
-        [found] = await load_topics(connection, topic.c.name == name)
-        check_convertible(found, await load_brokers(connection))
+        [info] = await load_topics(connection, topic.c.name == name)
+        check_convertible(info, await load_brokers(connection))
         await require_coordinator(connection)
     elif is_converting_compacted(before) and not conversion_of(after):
-        [found] = await load_topics(connection, topic.c.name == name)
-        [now] = await load_situations(connection, found.topic_id)
-        tiered = await connection.scalars(_TIERED_PARTITIONS, {"topic_id": to_uuid(found.topic_id)})
+        [info] = await load_topics(connection, topic.c.name == name)
+        [now] = await load_situations(connection, info.topic_id)
+        tiered = await connection.scalars(_TIERED_PARTITIONS, {"topic_id": to_uuid(info.topic_id)})
         check_copies_redundant(now, set(tiered))

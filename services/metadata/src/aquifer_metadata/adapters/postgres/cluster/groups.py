@@ -47,7 +47,7 @@ class SqlGroupStore:
         offsets: Sequence[GroupOffset],
         coordinator: Coordination | None = None,
     ) -> None:
-        """See `GroupStore.commit`. Rows are written in a fixed order to avoid deadlocks."""
+        """Writes the rows in a fixed order, to avoid deadlocks."""
         latest = {(value.topic, value.partition): value for value in offsets}
         if not latest:
             return
@@ -164,5 +164,5 @@ async def check_coordination(
     """Fences a coordinator's write. Call it last, with the rows locked. `check_coordinator` has the rule."""
     if coordination is None:
         return
-    found = (await connection.execute(_REGISTRATIONS, {"broker_id": coordination.broker_id})).one()
-    check_coordinator(coordination, found.live_epoch, found.newest_epoch)
+    epochs = (await connection.execute(_REGISTRATIONS, {"broker_id": coordination.broker_id})).one()
+    check_coordinator(coordination, epochs.live_epoch, epochs.newest_epoch)

@@ -147,11 +147,11 @@ async def take_deletion_back(
 async def _check_free(connection: AsyncConnection, new: NewTopic, topic_id: uuid.UUID) -> None:
     if topic_id.int < _RESERVED:
         raise _invalid(new, f"topic id {new.topic_id} is reserved")
-    found = await connection.scalar(select(topic.c.name).where(topic.c.topic_id == topic_id))
-    if found is not None:
+    holder = await connection.scalar(select(topic.c.name).where(topic.c.topic_id == topic_id))
+    if holder is not None:
         raise AlreadyExistsError(
-            f"topic {found!r} has the id {new.topic_id}",
-            metadata={"topic": found, "topicId": str(new.topic_id)},
+            f"topic {holder!r} has the id {new.topic_id}",
+            metadata={"topic": holder, "topicId": str(new.topic_id)},
         )
 
 

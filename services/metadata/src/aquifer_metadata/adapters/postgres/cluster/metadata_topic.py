@@ -81,10 +81,10 @@ class SqlMetadataTopicStore:
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
-            found = await _find(connection)
-            if state_of(found) is not TopicState.RETIRED:
+            existing = await _find(connection)
+            if state_of(existing) is not TopicState.RETIRED:
                 return
-            if found is not None or await connection.scalar(_HAS_METADATA):
+            if existing is not None or await connection.scalar(_HAS_METADATA):
                 raise wrong_backend(
                     f"this cluster has its segment metadata in PostgreSQL; {USE_POSTGRESQL}."
                     " To change that, run `aquifer metadata export --bootstrap-server HOST:PORT` afterwards"
@@ -100,10 +100,10 @@ class SqlMetadataTopicStore:
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
-            if (found := await _find(connection)) is not None:
-                if state_of(found) not in (TopicState.EXPORTING, TopicState.RETIRED):
-                    raise wrong_backend(f"the segment metadata is already in {found.name!r}")
-                topic_id = to_uuid(found.topic_id)
+            if (existing := await _find(connection)) is not None:
+                if state_of(existing) not in (TopicState.EXPORTING, TopicState.RETIRED):
+                    raise wrong_backend(f"the segment metadata is already in {existing.name!r}")
+                topic_id = to_uuid(existing.topic_id)
                 for table in (tables.topic_partition, topic):
                     await connection.execute(delete(table).filter_by(topic_id=topic_id))
                 changes.deleted_topic_ids.add(topic_id)

@@ -119,7 +119,7 @@ class PartitionFactory:
         )
 
     async def of_grown(
-        self, connection: AsyncConnection, found: TopicInfo, new: NewPartitions
+        self, connection: AsyncConnection, topic: TopicInfo, new: NewPartitions
     ) -> tuple[PartitionInfo, ...]:
         """The partitions to add to a topic.
 
@@ -127,7 +127,7 @@ class PartitionFactory:
             InvalidRequestError: the request is invalid (INVALID_PARTITIONS,
                 INVALID_REPLICATION_FACTOR).
         """
-        present = len(found.partitions)
+        present = len(topic.partitions)
         count = new.total_count - present
         if count <= 0 or new.total_count > self._defaults.max_partitions:
             raise self._partitions_refused(
@@ -137,9 +137,9 @@ class PartitionFactory:
             raise self._partitions_refused(new.name, "the count contradicts the assignments")
         return await self._added(
             connection,
-            found,
+            topic,
             count=count,
-            factor=found.partitions[0].replication_factor,
+            factor=topic.partitions[0].replication_factor,
             assignments=new.assignments,
         )
 

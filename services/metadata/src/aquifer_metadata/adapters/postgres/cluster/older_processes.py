@@ -31,5 +31,5 @@ async def record_older_processes(database: Database, callers: Collection[str]) -
 
 async def older_process(connection: AsyncConnection) -> str | None:
     """Describes an older process that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
-    found: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
-    return found
+    caller: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
+    return caller

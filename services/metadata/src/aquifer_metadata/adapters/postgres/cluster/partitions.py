@@ -72,12 +72,12 @@ async def apply_transition(
     `brokers_before` is needed if the transaction has changed a broker.
     """
     live = await live_broker_epochs(changes.connection)
-    found = await load_partitions(changes.connection, condition)
-    found = [stored for stored in found if not stored.coordinated]
-    routed = await _routing_of(changes, found, brokers_before)
+    matching = await load_partitions(changes.connection, condition)
+    matching = [stored for stored in matching if not stored.coordinated]
+    routed = await _routing_of(changes, matching, brokers_before)
     changed = {
         stored.key: after
-        for stored in found
+        for stored in matching
         if (after := routed(stored, transition(stored.state, live=live, unclean=stored.unclean)))
         != stored.state
     }
@@ -127,14 +127,14 @@ class SqlPartitionStore:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
             # Refuse a leader that has not heard of its topic's conversion: it would adopt the returned state, and lead again.
-            found = await _by_id(changes.connection, requests)
+            loaded = await _by_id(changes.connection, requests)
             current = [
                 None
                 if stored
                 and stored.coordinated
                 and request.leader_epoch != stored.state.leader_epoch
                 else stored
-                for request, stored in zip(requests, found, strict=True)
+                for request, stored in zip(requests, loaded, strict=True)
             ]
             return await _apply_each(
                 changes,
@@ -148,10 +148,7 @@ class SqlPartitionStore:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """See `PartitionStore.report_replicas`.
-
-        Groups are rewound in the transaction that ends a leader's recovery, so exactly once and before any write.
-        """
+        """Also rewinds groups, in the transaction that ends a leader's recovery, so exactly once and before any write."""
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
@@ -175,10 +172,10 @@ class SqlPartitionStore:
                     )
                 return after
 
-            found = await _by_id(changes.connection, reports)
-            results = await _apply_each(changes, zip(reports, found, strict=True), reported)
+            loaded = await _by_id(changes.connection, reports)
+            results = await _apply_each(changes, zip(reports, loaded, strict=True), reported)
             await rewind_groups(changes.connection, resumed)
-            outcomes = zip(found, results, strict=True)
+            outcomes = zip(loaded, results, strict=True)
             if any(stored and stored.coordinated and result.changed for stored, result in outcomes):
                 await move_homes(changes)
             return results
@@ -209,12 +206,12 @@ class SqlPartitionStore:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             brokers = await load_brokers(changes.connection)
             live = {broker.broker_id: broker for broker in brokers if broker.alive}
-            found = await _by_name(
+            by_name = await _by_name(
                 changes.connection, partitions if partitions or per_partition else None
             )
             return await _apply_each(
                 changes,
-                [(name, found.get(name)) for name in partitions or found],
+                [(name, by_name.get(name)) for name in partitions or by_name],
                 lambda _, stored: elected(stored, live),
             )
 
@@ -247,9 +244,9 @@ class SqlPartitionStore:
                 )
                 return leadership.reassigned(stored.state, target, live)
 
-            found = await _by_name(changes.connection, list(target_of))
+            by_name = await _by_name(changes.connection, list(target_of))
             return await _apply_each(
-                changes, [(name, found.get(name)) for name, _ in targets], move
+                changes, [(name, by_name.get(name)) for name, _ in targets], move
             )
 
         return await self._write(work, atomic=not per_partition)
@@ -330,8 +327,8 @@ async def _by_id(
         has_id_of(topic_partition.c.topic_id, {topic_id for topic_id, _ in keys}),
         topic_partition.c.partition == any_(numbers),
     )
-    found = {partition.key: partition for partition in stored}
-    return [found.get(key) for key in keys]
+    by_key = {partition.key: partition for partition in stored}
+    return [by_key.get(key) for key in keys]
 
 
 async def _by_name(

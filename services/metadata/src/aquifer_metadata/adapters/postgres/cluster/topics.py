@@ -170,8 +170,8 @@ class SqlTopicStore:
             changes = await cluster_log.begin(connection)
             named = has_text_of(topic.c.name, names)
             named |= has_id_of(topic.c.topic_id, map(to_uuid, topic_ids))
-            found = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
-            name_of = {row.topic_id: row.name for row in found}
+            rows = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
+            name_of = {row.topic_id: row.name for row in rows}
             id_of = {name: topic_id for topic_id, name in name_of.items()}
             keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE, TRASH_ENABLE)
             configs = await load_some_configs(connection, keys, named)
@@ -205,22 +205,22 @@ class SqlTopicStore:
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
             named = has_text_of(topic.c.name, (new.name for new in topics))
-            found = {topic.name: topic for topic in await load_topics(connection, named)}
+            by_name = {topic.name: topic for topic in await load_topics(connection, named)}
             factory = PartitionFactory(self._defaults)
             factory.check_total(
-                (len(found[new.name].partitions), new.total_count)
+                (len(by_name[new.name].partitions), new.total_count)
                 for new in topics
-                if new.name in found
+                if new.name in by_name
             )
             results, extended = [], set()
             for new in topics:
-                if new.name not in found:
+                if new.name not in by_name:
                     result = TopicResult.failed(new.name, _no_topic(new.name))
                 elif new.name in extended:
                     twice = InvalidRequestError("a request can extend a topic only once")
                     result = TopicResult.failed(new.name, twice)
                 else:
-                    result = await _grown(changes, factory, found[new.name], new, validate_only)
+                    result = await _grown(changes, factory, by_name[new.name], new, validate_only)
                 if result.reason is None:
                     extended.add(new.name)
                 results.append(result)
@@ -377,26 +377,30 @@ async def _of_kept(
     return kept.placed(partitions, await creation.factory.brokers(connection))
 
 
-async def _configure_recovered(creation: _Creation, found: TopicInfo, new: NewTopic) -> TopicResult:
+async def _configure_recovered(
+    creation: _Creation, existing: TopicInfo, new: NewTopic
+) -> TopicResult:
     """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that creating it by id succeeds."""
     changes = creation.changes
-    configs = configs_to_store({**found.configs, **new.configs}, found.configs, new.configs)
-    await admit_conversion(changes.connection, found.name, before=found.configs, after=configs)
-    creation.defaults.check(configs, found.configs)
-    check_protected_configs(found.configs, configs)
-    await creation.space.take(configs, found.configs)
-    if new.num_partitions > len(found.partitions):
+    configs = configs_to_store({**existing.configs, **new.configs}, existing.configs, new.configs)
+    await admit_conversion(
+        changes.connection, existing.name, before=existing.configs, after=configs
+    )
+    creation.defaults.check(configs, existing.configs)
+    check_protected_configs(existing.configs, configs)
+    await creation.space.take(configs, existing.configs)
+    if new.num_partitions > len(existing.partitions):
         more = NewPartitions(name=new.name, total_count=new.num_partitions)
-        grown = await _grown(changes, creation.factory, found, more, creation.validate_only)
+        grown = await _grown(changes, creation.factory, existing, more, creation.validate_only)
         if grown.topic is None:
             return grown
-        found = grown.topic
+        existing = grown.topic
     if not creation.validate_only:
         statement = update(topic).where(topic.c.name == new.name).values(configs=configs)
         await changes.connection.execute(statement)
-        changes.topic_ids.add(to_uuid(found.topic_id))
+        changes.topic_ids.add(to_uuid(existing.topic_id))
     return TopicResult(
-        name=new.name, topic_id=found.topic_id, topic=replace(found, configs=configs)
+        name=new.name, topic_id=existing.topic_id, topic=replace(existing, configs=configs)
     )
 
 
@@ -429,40 +433,40 @@ def _refuse_existing(taken: Mapping[str, tuple[str, KafkaUuid]], name: str) -> N
 async def _grown(
     changes: ClusterTransaction,
     factory: PartitionFactory,
-    found: TopicInfo,
+    existing: TopicInfo,
     new: NewPartitions,
     validate_only: bool,
 ) -> TopicResult:
     try:
-        if refusal := in_use_error(found.name, found.configs):
+        if refusal := in_use_error(existing.name, existing.configs):
             raise refusal
-        added = await factory.of_grown(changes.connection, found, new)
+        added = await factory.of_grown(changes.connection, existing, new)
     except AquiferError as error:
         return TopicResult.failed(new.name, error)
     if not validate_only:
-        topic_id = to_uuid(found.topic_id)
+        topic_id = to_uuid(existing.topic_id)
         await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
-        if is_coordinated(found.configs):
+        if is_coordinated(existing.configs):
             await start_logs(
                 changes.connection, [(topic_id, partition.partition) for partition in added]
             )
         changes.topic_ids.add(topic_id)
-    grown = replace(found, partitions=found.partitions + added)
-    return TopicResult(name=new.name, topic_id=found.topic_id, topic=grown)
+    grown = replace(existing, partitions=existing.partitions + added)
+    return TopicResult(name=new.name, topic_id=existing.topic_id, topic=grown)
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
     """Returns the topic with the requested name and id, if its expiration is still paused and its replicas fit the request."""
     if new.topic_id is None or new.assignments:
         return None
-    found = await load_topics(
+    matches = await load_topics(
         connection,
         topic.c.topic_id == to_uuid(new.topic_id),
         topic.c.name == new.name,
         topic.c.configs.contains({EXPIRATION_PAUSED: "true"}),
     )
-    fits = found and new.replication_factor in (-1, len(found[0].partitions[0].replicas))
-    return found[0] if fits else None
+    fits = matches and new.replication_factor in (-1, len(matches[0].partitions[0].replicas))
+    return matches[0] if fits else None
 
 
 async def _initial_configs(connection: AsyncConnection, new: NewTopic) -> dict[str, str]:

@@ -127,12 +127,12 @@ async def _delta(connection: AsyncConnection, after: int, until: int) -> Cluster
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
     names = {name for row in logged for name in row.broker_configs}
     configs = await connection.execute(select(broker_config).where(broker_config.c.name.in_(names)))
-    found = {row.name: row.configs for row in configs}
+    changed = {row.name: row.configs for row in configs}
     return ClusterUpdate(
         version=until,
         brokers=brokers,
         # A topic whose deletion was undone is in both lists.
         topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids)),
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
-        broker_configs={name: found.get(name, {}) for name in names},
+        broker_configs={name: changed.get(name, {}) for name in names},
     )

@@ -21,13 +21,13 @@ SELECT current_setting('fsync') = 'on' AS fsync, ARRAY(
 
 async def durability_warnings(connection: AsyncConnection) -> list[str]:
     """Returns a warning, with its remedy, for each setting that can lose commits."""
-    found = (await connection.execute(_SETTINGS)).one()
+    settings = (await connection.execute(_SETTINGS)).one()
     warnings = []
-    if found.standbys:
+    if settings.standbys:
         warnings.append(
-            f"PostgreSQL has asynchronous standbys {found.standbys}: a failover to one can lose commits,"
+            f"PostgreSQL has asynchronous standbys {settings.standbys}: a failover to one can lose commits,"
             " which stops the cluster until it is rebuilt; list them in synchronous_standby_names"
         )
-    if not found.fsync:
+    if not settings.fsync:
         warnings.append("PostgreSQL has fsync=off: a power failure can destroy it; turn fsync on")
     return warnings

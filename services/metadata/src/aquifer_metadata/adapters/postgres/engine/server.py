@@ -33,17 +33,17 @@ class Server:
 
     def warnings(self) -> list[str]:
         """Returns a warning, with its remedy, for each unsupported property of the server."""
-        found = []
+        warnings = []
         if self.version < OLDEST_SUPPORTED:
-            found.append(
+            warnings.append(
                 f"PostgreSQL {self.version} is not supported; upgrade it to {OLDEST_SUPPORTED} or newer"
             )
         if self.encoding not in _STORES_ANY_TEXT:
-            found.append(
+            warnings.append(
                 f"the database's encoding is {self.encoding}, so group ids and other texts with"
                 " characters outside it are refused; copy it to a database with ENCODING 'UTF8'"
             )
-        return found
+        return warnings
 
 
 async def describe_server(connection: AsyncConnection) -> Server:

@@ -223,10 +223,10 @@ class SqlJournalStore:
         async def work(connection: AsyncConnection) -> None:
             # Checkpoints queue here. The shard's row is locked last, so that rounds do not wait.
             await connection.execute(select(func.pg_advisory_xact_lock(_CHECKPOINTS, lease.shard)))
-            found = (await connection.execute(select(journal_shard).where(is_owned))).one_or_none()
-            if found is None or found.head_sequence < checkpoint.sequence:
+            stored = (await connection.execute(select(journal_shard).where(is_owned))).one_or_none()
+            if stored is None or stored.head_sequence < checkpoint.sequence:
                 raise _deposed(lease)
-            if found.checkpoint_sequence < checkpoint.sequence:
+            if stored.checkpoint_sequence < checkpoint.sequence:
                 for chunks in _in_statements(checkpoint.chunks):
                     values = shard | _key_columns([chunk.key for chunk in chunks])
                     values |= _columns(chunks, Chunk._fields[1:])

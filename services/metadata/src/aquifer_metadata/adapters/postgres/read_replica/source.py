@@ -112,18 +112,18 @@ class SqlReadReplicaSource:
 
 def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
     used = [cluster for cluster in clusters if cluster.is_used]
-    found = (
+    matches = (
         [cluster for cluster in clusters if cluster.cluster_id == cluster_id]
         if cluster_id
         else used
     )
-    if len(found) == 1:
-        return found[0]
+    if len(matches) == 1:
+        return matches[0]
     if not used:
         raise UnavailableError("no cluster uses the source's metadata service yet")
     problem = (
         f"the source's metadata service does not know a cluster {shortened(cluster_id)!r}"
-        if cluster_id and not found
+        if cluster_id and not matches
         else "several clusters use the source's metadata service"
     )
     known = ", ".join(
@@ -134,10 +134,10 @@ def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
 
 
 def _range(row: Row[Any]) -> SourceRange:
-    found = served_range(
+    served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),
         start_offset=row.start_offset,
         leader_epochs=dict(row.latest_epochs or row.resumed_at or ()),
         is_lineage=bool(row.latest_epochs),
     )
-    return found._replace(gaps=tuple(sorted(map(Gap._make, row.gaps)))) if row.gaps else found
+    return served._replace(gaps=tuple(sorted(map(Gap._make, row.gaps)))) if row.gaps else served

@@ -147,16 +147,16 @@ class SqlAuditStore:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
-            if not (found := await load_topics(connection, topic.c.topic_id == key)):
+            if not (topics := await load_topics(connection, topic.c.topic_id == key)):
                 raise RemoteResourceNotFoundError(
                     f"no topic has the id {topic_id}", reason=ErrorReason.TOPIC_NOT_FOUND
                 )
             for gap in gaps:
                 if not (
-                    0 <= gap.start_offset < gap.end_offset and found[0].partition(gap.partition)
+                    0 <= gap.start_offset < gap.end_offset and topics[0].partition(gap.partition)
                 ):
                     raise InvalidRequestError(
-                        f"{found[0].name} has no offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
+                        f"{topics[0].name} has no offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
                     )
             await connection.execute(_FORGET)
             await record_gaps(connection, key, [gap._replace(accepted=True) for gap in gaps])

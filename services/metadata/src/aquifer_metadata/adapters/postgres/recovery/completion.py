@@ -168,8 +168,8 @@ async def _align_logs(
     """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs."""
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
-        for found, topic in zip(evidence, topics, strict=True)
-        if found.is_coordinated
+        for candidate, topic in zip(evidence, topics, strict=True)
+        if candidate.is_coordinated
         for partition in topic.partitions
     ]
     await keep_only_logs_of(connection, {topic_id for topic_id, _ in partitions})
@@ -180,16 +180,16 @@ async def _align_offsets(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
     lost, tiered = [], []
-    for found, topic in zip(evidence, topics, strict=True):
+    for candidate, topic in zip(evidence, topics, strict=True):
         for number in range(len(topic.partitions)):
             key = {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
-            if found.is_coordinated:
-                if number in found.journal and number in found.remote:
-                    tiered.append(key | {"local_start": found.journal[number].released_offset})
-            elif number not in found.local:
+            if candidate.is_coordinated:
+                if number in candidate.journal and number in candidate.remote:
+                    tiered.append(key | {"local_start": candidate.journal[number].released_offset})
+            elif number not in candidate.local:
                 lost.append(key)
-            elif number in found.remote:
-                local_start = max(log.start_offset for log in found.local[number].values())
+            elif number in candidate.remote:
+                local_start = max(log.start_offset for log in candidate.local[number].values())
                 tiered.append(key | {"local_start": local_start})
     if lost:
         await connection.execute(_REWIND_OFFSETS, lost)

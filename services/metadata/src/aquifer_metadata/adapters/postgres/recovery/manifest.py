@@ -233,11 +233,11 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
     """Builds the manifest of the database's current state."""
 
     async def rows(query: Executable) -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = []
+        fetched: list[dict[str, Any]] = []
         for step in (await connection.execute(query)).mappings().partitions(_ROWS_PER_STEP):
-            found.extend(map(dict, step))
+            fetched.extend(map(dict, step))
             await asyncio.sleep(0)
-        return found
+        return fetched
 
     (fields,) = await rows(_CLUSTER)
     fields |= {"format": FORMAT, "topics": await rows(_TOPICS), "bounds": await rows(_BOUNDS)}
@@ -263,9 +263,9 @@ def decode(data: bytes) -> ClusterManifest:
         with gzip.open(io.BytesIO(data)) as file:
             # One read would allocate the whole limit.
             content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), _MAX_JSON_BYTES >> 20))
-        if (found := _Header.model_validate_json(content).format) > FORMAT:
+        if (stored_format := _Header.model_validate_json(content).format) > FORMAT:
             raise InvalidRequestError(
-                f"the cluster manifest has format {found} and this release reads {FORMAT}; upgrade the metadata service"
+                f"the cluster manifest has format {stored_format} and this release reads {FORMAT}; upgrade the metadata service"
             )
         return ClusterManifest.model_validate_json(content)
     except (OSError, EOFError, zlib.error, ValidationError) as error:

@@ -116,7 +116,7 @@ class SqlPositionStore:
         return DatabasePosition(number=number, writer=writer, cluster=cluster_digest(cluster_id))
 
     async def mark_outdated(self, lost: DatabasePosition) -> None:
-        """See `PositionStore.mark_outdated`. It fails on a standby, so one that merely lags is not marked."""
+        """Fails on a PostgreSQL standby, so that one which merely lags is not marked."""
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)

@@ -80,10 +80,7 @@ class SqlRecoveryStore:
         return await self._database.read(work)
 
     async def export(self, cluster_id: str, stored_sequence: int) -> Export:
-        """See `RecoveryStore.export`.
-
-        The sequence number is committed before the snapshot is read, so a manifest is newer than any backup with a lower number.
-        """
+        """Commits the sequence number before it reads the snapshot, so a manifest is newer than any backup with a lower number."""
 
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
@@ -112,16 +109,16 @@ class SqlRecoveryStore:
         state = await self._database.write(advance)
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
-        found, prepared = await self._database.snapshot(snapshot)
-        if found is None or not (found.topics or stored_sequence):
+        exported, prepared = await self._database.snapshot(snapshot)
+        if exported is None or not (exported.topics or stored_sequence):
             return Export(state.manifest_sequence)
         decisions, journal_sequence = await await_markers(self._database, prepared)
-        found.decisions += decisions
+        exported.decisions += decisions
         return Export(
             state.manifest_sequence,
-            await asyncio.to_thread(manifest.encode, found),
+            await asyncio.to_thread(manifest.encode, exported),
             journal_sequence,
-            0 if any(is_sealed(topic.configs) for topic in found.topics) else found.version,
+            0 if any(is_sealed(topic.configs) for topic in exported.topics) else exported.version,
         )
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:

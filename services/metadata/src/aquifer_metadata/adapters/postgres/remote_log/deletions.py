@@ -76,7 +76,7 @@ class RemoteLogDeletions:
         self._undelete_grace_ms = undelete_grace_ms
 
     async def unfinished(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        """See `RemoteLogMetadataManager.list_partition_deletions`; reads one page at a time.
+        """Yields the deletions that are due or have started, reading one page at a time.
 
         The partitions of a deleted topic are omitted while it can be restored.
         """

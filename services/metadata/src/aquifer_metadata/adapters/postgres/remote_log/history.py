@@ -75,10 +75,10 @@ class RemoteLogHistoryReader:
         values = partition_key(tip).values | {"timestamp_ms": timestamp_ms}
 
         async def work(connection: AsyncConnection) -> list[Columns]:
-            found = await connection.scalar(_HISTORY_FROM, values)
-            if found is not None and timestamp_ms < found:
+            start_ms = await connection.scalar(_HISTORY_FROM, values)
+            if start_ms is not None and timestamp_ms < start_ms:
                 raise OffsetOutOfRangeError(
-                    f"the history of {tip} starts at {found} ms and does not cover {timestamp_ms} ms",
+                    f"the history of {tip} starts at {start_ms} ms and does not cover {timestamp_ms} ms",
                     metadata={"offset": str(timestamp_ms)},
                 )
             return list((await connection.execute(_AT, values)).mappings())

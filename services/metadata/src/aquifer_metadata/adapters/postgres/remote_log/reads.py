@@ -129,7 +129,7 @@ class RemoteLogReads:
     async def segments(
         self, tip: TopicIdPartition, leader_epoch: int | None = None, *, from_offset: int = 0
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager.list_remote_log_segments`; reads one page at a time.
+        """Yields the segments of a partition, or of one leader epoch, by start offset. Reads one page at a time.
 
         A listing without a leader epoch can start at an offset; see `SegmentListings`.
         """
@@ -171,16 +171,16 @@ class RemoteLogReads:
                 **after,
             )
             for row in rows:
-                found = segment_from_row(tip, row)
-                if has_records_of(found, entries, min_end_offset):
-                    return found
+                segment = segment_from_row(tip, row)
+                if has_records_of(segment, entries, min_end_offset):
+                    return segment
             if len(rows) < _MATCHES_PER_READ:
                 return None
             # Keyset pagination, because earlier rows may be deleted concurrently.
             after = {
-                "after_start": found.start_offset,
-                "after_end": found.end_offset,
-                "after_id": segment_uuid(found.segment_id),
+                "after_start": segment.start_offset,
+                "after_end": segment.end_offset,
+                "after_id": segment_uuid(segment.segment_id),
             }
 
     async def earliest_log_offset(self, tip: TopicIdPartition) -> int | None:

@@ -164,7 +164,7 @@ class RemoteLogRetention:
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        """See `RemoteLogMetadataManager.list_retention_candidates`; the first candidates of a large backlog."""
+        """Returns the segments that retention would delete now; of a large backlog, only the first ones."""
         values = plan_values(tip, lineage, policy, now_ms, self._sizes)
         rows = await self._database.read(lambda connection: PLAN.rows(connection, values))
         remote_bytes, segments, moved_to = rows[0][:3]
@@ -203,8 +203,8 @@ class RemoteLogRetention:
         return chosen, survey.remote_bytes, expiry.moved_to
 
 
-def _max_offset(offset: int, found: int | None) -> int:
-    return offset if found is None else max(offset, found)
+def _max_offset(offset: int, other: int | None) -> int:
+    return offset if other is None else max(offset, other)
 
 
 def _candidate(tip: TopicIdPartition, row: Sequence[Any]) -> RetentionCandidate:

@@ -63,7 +63,7 @@ class SqlTaskPauses:
         await self._change(_RESUME, targets, {})
 
     async def listed(self) -> AsyncIterator[TaskPause]:
-        """See `TaskPauses.list_task_pauses`; page by page."""
+        """Yields all pauses, reading one page at a time."""
         after: dict[str, Any] = {"topic": "", "topic_id": _NO_ID, "partition": _WHOLE}
         while True:
             page = await self._database.mappings(_PAGE, after | {"page_size": self._page_size})

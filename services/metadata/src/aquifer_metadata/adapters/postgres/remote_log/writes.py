@@ -145,7 +145,7 @@ class RemoteLogWrites:
     async def raise_log_start(
         self, tip: TopicIdPartition, offset: int, leader_epoch: int, *, replaces: int | None = None
     ) -> None:
-        """See `RemoteLogMetadataManager.update_earliest_log_offset` and `LogStarts.replace_log_start`."""
+        """Raises the recorded log start offset. It may also fall, but only from the value in `replaces`."""
         values = partition_key(tip).values | {
             "offset": offset,
             "leader_epoch": leader_epoch,
