@@ -24,7 +24,7 @@ JAVA_NAMES: Final = {
     "ssl.certificate.pem": stores.CHAIN,
     "ssl.key.pem": stores.KEY,
 }
-"""By librdkafka's name of the same property."""
+"""Java's name for each property that librdkafka names differently."""
 
 _KEYS: Final = (
     *JAVA_NAMES,
@@ -73,7 +73,7 @@ def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
 
 
 def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Properties for any librdkafka client. It is left to judge those that `security_arguments` does not support.
+    """Properties for any librdkafka client. Those that `security_arguments` does not support are passed on for librdkafka to check.
 
     With OAuth, `oauth_cb` is the source of tokens, unless `sasl.oauthbearer.method` selects librdkafka's own.
 
@@ -81,26 +81,26 @@ def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
         InvalidConfigurationError: a property is invalid. The message has no secret.
     """
     protocol, unused = _protocol_and_rest(properties)
-    found: dict[str, Any] = {"security.protocol": protocol}
+    translated: dict[str, Any] = {"security.protocol": protocol}
     if protocol.endswith("SSL"):
         for part in (Trust.take(unused), Identity.take(unused), Handshake.take(unused)):
-            found |= part.librdkafka()
+            translated |= part.librdkafka()
     if protocol.startswith("SASL") and unused.get("sasl.mechanism", "").upper() in _MECHANISMS:
         names = ("sasl.mechanism", "sasl.username", "sasl.password")
-        found |= zip(names, _take_login(unused), strict=True)
+        translated |= zip(names, _take_login(unused), strict=True)
     elif (
         protocol.startswith("SASL")
         and _uses_oauth(unused)
         and ENDPOINT in unused
         and METHOD not in unused
     ):
-        found |= {"sasl.mechanism": _OAUTH, "oauth_cb": _take_tokens(unused)}
+        translated |= {"sasl.mechanism": _OAUTH, "oauth_cb": _take_tokens(unused)}
     idle = unused_prefixes(protocol)
-    return found | {key: value for key, value in unused.items() if not key.startswith(idle)}
+    return translated | {key: value for key, value in unused.items() if not key.startswith(idle)}
 
 
 def unused_prefixes(protocol: str) -> tuple[str, ...]:
-    """Those of `ssl.` and `sasl.` whose properties have no effect with a security protocol."""
+    """The prefixes, among `ssl.` and `sasl.`, whose properties have no effect with a security protocol."""
     return tuple(f"{layer}." for layer in ("sasl", "ssl") if layer.upper() not in protocol.upper())
 
 

@@ -43,15 +43,15 @@ class BrokerConfig:
     """The validated contents of `server.properties`.
 
     Attributes:
-        node_id: -1 for a stateless broker, until `started_as`.
+        node_id: -1 for a stateless broker until `started_as` gives it an id.
         values: parsed value of every defined key, defaults included. Components use `read` instead.
         properties: every property as given in the file, without dynamic overrides.
         unknown_keys: unrecognised keys.
         keys_without_effect: keys that apply to another process, with the setting to use there.
-        lost_log_dirs: directory ids.
+        lost_log_dirs: ids of the log dirs that the operator declared lost.
         log_defaults: defaults of topic configs.
-        security_protocols: by listener name.
-        fallbacks: a warning for each key whose unsupported value was replaced, in `properties` too.
+        security_protocols: the security protocol of each listener, by its name.
+        fallbacks: a warning for each key whose unsupported value was replaced. `properties` has the replacement.
     """
 
     node_id: Annotated[int, "node.id"]
@@ -183,7 +183,7 @@ class BrokerConfig:
         return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
-        """The properties of the file that are defaults of topic configs, and `creation_defaults`."""
+        """The topic defaults that this broker's file sets, together with `creation_defaults`."""
         stated = {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
         return stated | {key: str(value) for key, value in self.creation_defaults().items()}
 
@@ -225,14 +225,14 @@ def is_known_key(key: str) -> bool:
 def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ...]:
     """Listeners without those of Kafka's controller, whose job the metadata service does."""
     controller = {name.upper() for name in values["controller.listener.names"]}
-    found = tuple(
+    listeners = tuple(
         listener
         for listener in parse_listeners(key, values[key])
         if listener.name not in controller
     )
-    if key == "listeners" and not found:
+    if key == "listeners" and not listeners:
         raise refusal(key, ",".join(values[key]), "add a listener that is not a controller's")
-    return found
+    return listeners
 
 
 def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> tuple[Listener, ...]:

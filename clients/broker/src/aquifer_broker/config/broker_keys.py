@@ -28,7 +28,7 @@ _NODE: Final = (
         "node.id",
         ConfigType.INT,
         None,
-        "Id of this broker, unique in the cluster. Required, unless the broker is stateless. Stateless brokers get ids from 1000000000 up.",
+        "Unique id of this broker. Required, except for stateless brokers, which get ids from 1000000000 up.",
         aliases=("broker.id",),
         validator=at_least(0),
     ),
@@ -36,7 +36,7 @@ _NODE: Final = (
         "broker.stateless",
         ConfigType.BOOLEAN,
         False,
-        "Keeps nothing on disk and gets its id from the metadata service. Such a broker has no replicas, and serves only topics with `diskless.mode=coordinator`.",
+        "Makes this a broker without replicas or persistent data, which serves only coordinated topics. The metadata service assigns its id.",
     ),
     define(
         "broker.rack",
@@ -61,7 +61,7 @@ _NODE: Final = (
         "listener.security.protocol.map",
         ConfigType.LIST,
         (),
-        "NAME:PROTOCOL pairs; a listener named PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL needs none.",
+        "Each listener's protocol, as NAME:PROTOCOL. A listener named after its protocol needs no entry.",
     ),
     define(
         "controller.listener.names",
@@ -80,7 +80,7 @@ _NODE: Final = (
         "queued.max.request.bytes",
         ConfigType.LONG,
         268_435_456,
-        "Memory for requests in flight, counted as they arrive. At this limit the broker reads only one request at a time.",
+        "Memory for requests in flight. When it is full, the broker reads one request at a time.",
         validator=at_least(1),
     ),
     *CONNECTION_DEFINITIONS,
@@ -112,7 +112,7 @@ _TOPICS: Final = (
         "auto.leader.rebalance.enable",
         ConfigType.BOOLEAN,
         True,
-        "Take back leadership of partitions whose preferred replica is on this broker.",
+        "Whether this broker takes back the partitions whose preferred leader it is.",
     ),
     define(
         "leader.imbalance.check.interval.seconds",
@@ -199,14 +199,14 @@ _GROUPS: Final = (
         "offsets.retention.minutes",
         ConfigType.INT,
         10_080,
-        "How long an offset is kept after its last commit, unless its group subscribes to the topic or has been empty for less than this time.",
+        "How long a committed offset is kept. It stays longer while its group subscribes to the topic, or has been empty for less than this.",
         validator=at_least(1),
     ),
     define(
         "offsets.retention.check.interval.ms",
         ConfigType.LONG,
         600_000,
-        "Interval between checks for expired offsets and for empty groups without offsets. A coordinator deletes nothing of a group that it has had for less than this time.",
+        "Interval between checks for expired offsets and unused groups. A group's new coordinator waits this long before it deletes anything.",
         validator=at_least(1),
     ),
 )
@@ -232,7 +232,7 @@ DEFINITIONS_BY_NAME: Final = {
     for definition in BROKER_DEFINITIONS
     for name in (definition.name, *definition.aliases)
 }
-"""By name and alias."""
+"""Each definition under its name and under each of its aliases."""
 
 
 def definition_of(key: str) -> Definition | None:

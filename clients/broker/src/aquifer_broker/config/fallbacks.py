@@ -10,7 +10,7 @@ from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
 from aquifer_broker.config.listeners import parse_listeners
 from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 
-# Earlier releases ignored these keys, and Kafka accepts more values for them than this broker.
+# Release 0.1.0 ignored these keys, and Kafka accepts more values for them than this broker.
 _LENIENT_KEYS: Final = (
     *(definition.name for definition in REPLICATION_DEFINITIONS),
     *(name for name in DEFINITIONS_BY_NAME if name.startswith("log.cleaner.")),

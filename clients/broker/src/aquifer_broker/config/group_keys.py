@@ -44,7 +44,7 @@ _BOUNDED: Final = {
         2_000,
         100,
         4_000,
-        "How far delivery may run ahead of a partition's oldest unfinished record.",
+        "How many offsets delivery may run ahead of the oldest unfinished record.",
     ),
 }
 _DURATION: Final = re.compile(

@@ -16,12 +16,12 @@ from aquifer_core.config.topic import TOPIC_DEFINITIONS
 
 def _broker_default(topic: Definition) -> Definition:
     name, *fallbacks = topic.synonyms
-    doc = f"{topic.doc} Default for the topic config `{topic.name}`."
+    doc = f"{topic.doc} Default for the topic config `{topic.name}`"
     return replace(
         topic,
         name=name,
         default=None if fallbacks else topic.default,
-        doc=f"{doc} If unset, `{fallbacks[0]}` applies." if fallbacks else doc,
+        doc=f"{doc}; if unset, `{fallbacks[0]}` applies." if fallbacks else f"{doc}.",
         synonyms=(),
         dynamic=True,
     )
@@ -32,7 +32,7 @@ LOG_DEFINITIONS: Final = (
         "log.dirs",
         ConfigType.LIST,
         ("/tmp/kafka-logs",),
-        "Comma-separated directories that hold the logs. A stateless broker keeps only scratch space in them, and by default uses a temporary directory.",
+        "Directories that hold the logs. A stateless broker uses them as scratch space, and defaults to a temporary directory.",
         aliases=("log.dir",),
         validator=not_empty,
     ),
@@ -46,7 +46,7 @@ LOG_DEFINITIONS: Final = (
         "log.cleaner.backoff.ms",
         ConfigType.LONG,
         15_000,
-        "Interval between checks for logs to compact; at least 10 is used.",
+        "Interval between checks for logs to compact, at least 10 ms.",
         validator=at_least(0),
     ),
     define(

@@ -25,7 +25,7 @@ _LOGIN_KEY: Final = re.compile(rf"(listener\.name\.[a-z0-9_.-]+?\.)?({LOGIN_KEYS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeySource:
-    """Where the provider's keys are read, and when. Listeners with equal ones share the keys.
+    """Where and how often the identity provider's signing keys are read. Listeners with equal sources share the keys.
 
     Attributes:
         trust: The `ssl.truststore.*` options of the JAAS line, by which Kafka verifies the provider.

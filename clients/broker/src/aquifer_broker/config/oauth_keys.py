@@ -15,13 +15,13 @@ OAUTH_DEFINITIONS: Final = (
         JWKS_URL,
         ConfigType.STRING,
         None,
-        "URL of the identity provider's signing keys, a JSON Web Key Set: `https:`, `http:` or `file:`.",
+        "The `https:`, `http:` or `file:` URL of the identity provider's JSON Web Key Set.",
     ),
     define(
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",
         ConfigType.LONG,
         3_600_000,
-        "Interval between reads of the keys, and so the time for which a withdrawn key can stay valid. A file is read at least every 5 s.",
+        "Interval between reads of the signing keys (at most 5 s for a file). A withdrawn key can stay valid this long.",
         validator=at_least(100),
     ),
     define(
@@ -54,13 +54,13 @@ OAUTH_DEFINITIONS: Final = (
         "sasl.oauthbearer.allow.unverified.issuer",
         ConfigType.BOOLEAN,
         False,
-        "Whether the expected issuer may be unset, which admits any.",
+        "Whether the expected issuer may be unset, which admits any issuer.",
     ),
     define(
         "sasl.oauthbearer.allow.unverified.audience",
         ConfigType.BOOLEAN,
         False,
-        "Whether the expected audience may be unset, which admits tokens that are meant for other applications.",
+        "Whether the expected audience may be unset, which admits tokens for other applications.",
     ),
     define(
         "sasl.oauthbearer.sub.claim.name",
@@ -73,7 +73,7 @@ OAUTH_DEFINITIONS: Final = (
         "sasl.oauthbearer.scope.claim.name",
         ConfigType.STRING,
         "scope",
-        "The claim that holds the scopes. As in Kafka, they must be neither blank nor repeated, and grant nothing.",
+        "The claim that holds the scopes. They grant nothing, but must not be blank or repeated.",
         validator=not_empty,
     ),
     define(
@@ -91,14 +91,14 @@ OAUTH_DEFINITIONS: Final = (
         validator=one_of(*_VALIDATORS),
     ),
 )
-"""These also take the prefixes `listener.name.<listener>.` and `listener.name.<listener>.oauthbearer.`."""
+"""Each of these keys also takes the prefixes `listener.name.<listener>.` and `listener.name.<listener>.oauthbearer.`."""
 
 HANDLER_KEY: Final = "sasl.server.callback.handler.class"
 HANDLERS: Final = (
     f"{_PACKAGE}.OAuthBearerValidatorCallbackHandler",
     f"{_PACKAGE}.secured.OAuthBearerValidatorCallbackHandler",
 )
-"""The classes whose work the broker does. As in Kafka, the key needs the mechanism's prefix."""
+"""Kafka's callback handlers, which the broker implements itself. As in Kafka, the key needs the mechanism's prefix."""
 
 LOGIN_KEYS: Final = (
     r"oauthbearer\.sasl\.login\.callback\.handler\.class|sasl\.login\.(connect|read|refresh|retry)\.[a-z.]+"

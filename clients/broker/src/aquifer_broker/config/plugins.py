@@ -10,7 +10,7 @@ Plugins = tuple[type[RemoteStorageManager], type[RemoteLogMetadataManager]]
 
 
 def check_plugins(config: BrokerConfig) -> Plugins | None:
-    """The plugin classes; None: remote storage is disabled, and nothing was imported.
+    """Imports and returns the plugin classes, or returns None if remote storage is disabled.
 
     Raises:
         InvalidConfigurationError: one is missing, cannot be imported or has another type.

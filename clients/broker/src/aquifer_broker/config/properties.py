@@ -78,8 +78,8 @@ def _shown_key(line: int, key: str, value: str) -> str:
 
 
 def _up_to_secret(key: str) -> str:
-    found = _SECRET_NAME.search(key)
-    return key[: found.end()] + HIDDEN if found else key
+    match = _SECRET_NAME.search(key)
+    return key[: match.end()] + HIDDEN if match else key
 
 
 def _find_mistake(key: str, value: str, source: str) -> str | None:
@@ -92,9 +92,9 @@ def _find_mistake(key: str, value: str, source: str) -> str | None:
         return None
     # Escaped characters are deliberate, so hide them.
     unescaped = re.sub(r"\\.", "_", re.sub(r"\\\n\s*", "", source)).strip()
-    if found := find_quotes_or_comment(re.sub(r"^[^=:\s]*\s*[=:]?", "", unescaped)):
+    if mistake := find_quotes_or_comment(re.sub(r"^[^=:\s]*\s*[=:]?", "", unescaped)):
         return (
-            f"the value of {key} {found}, which would become part of it; remove the quotes or"
+            f"the value of {key} {mistake}, which would become part of it; remove the quotes or"
             " comment, or put a backslash before a character that belongs to the value"
         )
     return None

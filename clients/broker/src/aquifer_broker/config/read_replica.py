@@ -24,10 +24,10 @@ _REQUIRED: Final = {
 
 
 def with_read_replica_settings(properties: Mapping[str, str]) -> Mapping[str, str]:
-    """Adds what a read replica implies.
+    """Adds the settings that a read replica implies. The properties of any other broker are returned unchanged.
 
     Raises:
-        InvalidConfigurationError: A setting contradicts that, or one that it needs is missing.
+        InvalidConfigurationError: A setting contradicts the implied ones, or a required one is missing.
     """
     source, pattern = properties.get(READ_REPLICA_OF), properties.get(REPLICA_TOPICS)
     if source is None:

@@ -26,7 +26,7 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.storage.enable",
         ConfigType.BOOLEAN,
         False,
-        "Enables tiered storage. Off by default for backward compatibility: the broker then loads no storage plugin and does not connect to the manager.",
+        "Enables tiered storage. Without it, the broker loads no storage plugin and does not use the manager.",
         aliases=("remote.log.storage.system.enable",),
     ),
     define(

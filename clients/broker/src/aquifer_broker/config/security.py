@@ -154,7 +154,7 @@ def _check_supported(
     protocols: Mapping[str, str],
     unknown: set[str],
 ) -> None:
-    """TLS and SASL keys matter only if some listener uses that layer."""
+    """Refuses security settings that the broker would ignore. TLS and SASL keys matter only if some listener uses that layer."""
     layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")} - {
         "plaintext"
     }

@@ -125,11 +125,11 @@ LISTENER_DEFINITIONS: Final = (
         MAX_REAUTH,
         ConfigType.LONG,
         0,
-        "SASL clients must authenticate again within this time (KIP-368); 0 for never. A session also ends with its token. Also takes the prefix `listener.name.<listener>.<mechanism>.`.",
+        "Maximum lifetime of a SASL session (KIP-368); with 0, only a token's expiry ends it. The prefix `listener.name.<listener>.<mechanism>.` limits one mechanism.",
         validator=at_least(0),
     ),
 )
-"""These also take the prefix `listener.name.<listener>.`."""
+"""Each of these keys also takes the prefix `listener.name.<listener>.`."""
 
 SECURITY_DEFINITIONS: Final = (
     *LISTENER_DEFINITIONS,
@@ -138,21 +138,21 @@ SECURITY_DEFINITIONS: Final = (
         "sasl.jaas.config",
         ConfigType.STRING,
         None,
-        "Users of PLAIN, the login for other brokers, and the trust store for an identity provider. Needs the prefix `listener.name.<listener>.<mechanism>.`.",
+        "JAAS line with PLAIN's users, the inter-broker login or an identity provider's trust store. It needs the prefix `listener.name.<listener>.<mechanism>.`.",
         sensitive=True,
     ),
     define(
         "security.inter.broker.protocol",
         ConfigType.STRING,
         None,
-        "Security protocol that the inter-broker listener must have; selects that listener if `inter.broker.listener.name` is unset.",
+        "Protocol of the inter-broker listener. It selects that listener if `inter.broker.listener.name` is unset.",
         validator=lambda value: one_of(*PROTOCOLS)(value.upper()),
     ),
     define(
         "sasl.mechanism.inter.broker.protocol",
         ConfigType.STRING,
         None,
-        "SASL mechanism used towards other brokers. Unset: the first enabled one other than OAUTHBEARER.",
+        "SASL mechanism between brokers. Defaults to the first enabled one other than OAUTHBEARER.",
     ),
     define(
         "aquifer.sasl.inter.broker.user",
@@ -164,7 +164,7 @@ SECURITY_DEFINITIONS: Final = (
         "authorizer.class.name",
         ConfigType.STRING,
         "",
-        f"`{AUTHORIZER}` enforces ACLs. Empty: every client may do everything.",
+        f"`{AUTHORIZER}` enforces ACLs. If empty, every client may do everything.",
         validator=lambda value: (
             None if value in _AUTHORIZERS else f"the only authorizer is {AUTHORIZER}"
         ),
@@ -173,7 +173,7 @@ SECURITY_DEFINITIONS: Final = (
         "super.users",
         ConfigType.STRING,
         "",
-        "Principals that need no ACLs, separated by semicolons. Include the brokers'.",
+        "Principals that need no ACLs, separated by semicolons. Include the brokers.",
     ),
     define(
         "allow.everyone.if.no.acl.found",

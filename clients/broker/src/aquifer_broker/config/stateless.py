@@ -31,7 +31,7 @@ def log_dirs(values: Mapping[str, Any], given: Container[str]) -> tuple[Path, ..
     """The configured directories. A stateless broker has no default.
 
     Raises:
-        InvalidConfigurationError: One is inside scratch space.
+        InvalidConfigurationError: A directory is inside a stateless broker's scratch space.
     """
     if values[STATELESS] and "log.dirs" not in given and "log.dir" not in given:
         return ()

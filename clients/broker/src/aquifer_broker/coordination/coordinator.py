@@ -262,7 +262,7 @@ class UnifiedCoordinator(GroupCoordinator):
             super().note_offsets(group_id)
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
-        """A classic member joins a consumer group with members, and replaces an empty one."""
+        """Handles a classic JoinGroup. The member joins a consumer group that has members, and replaces an empty one with a classic group."""
         try:
             _check_join(request)
             entry = await self._entry(group_id)
@@ -347,7 +347,7 @@ class UnifiedCoordinator(GroupCoordinator):
     async def writing(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None = None
     ) -> AsyncIterator[None]:
-        """As `GroupCoordinator.writing`, and loads the group."""
+        """Locks offsets like `GroupCoordinator.writing`, and also loads the group."""
         await self.check_id(group_id)
         async with super().writing(group_id, partitions):
             if self._is_loading(group_id):
@@ -480,7 +480,7 @@ def _check_join(request: JoinRequest) -> None:
 
 
 def _code(group_id: str, error: Exception) -> ErrorCode:
-    """Clients retry after store failures, and after losing the race to replace an empty group."""
+    """The error code for a failure. Store failures, and a lost race to replace an empty group, get a code that clients retry."""
     if isinstance(error, GroupLimitError):
         return limit_code(group_id, error)
     code: ErrorCode | None = getattr(error, "kafka_error_code", None)

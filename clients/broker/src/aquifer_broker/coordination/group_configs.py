@@ -40,7 +40,7 @@ class GroupConfigs:
         return self._view.dynamic_configs(config_name(group_id))
 
     def value(self, group_id: str, name: str) -> Any:
-        """One config. A stored value that this version cannot parse counts as unset."""
+        """The value of a group's config. A stored value that this version cannot parse counts as unset."""
         try:
             return group_value(name, self.stored(group_id), self._broker)
         except InvalidConfigurationError:

@@ -22,7 +22,7 @@ class GroupRefusedError(Exception):
 
 
 class GroupPlacement:
-    """Groups by rendezvous hash over the live brokers that this one knows.
+    """Assigns groups to brokers by rendezvous hash over the live brokers that this one knows.
 
     The view may skip short-lived states: another broker coordinating briefly, or this one losing
     its lease. Both leave a newer registration, which invalidates the local state of the affected
@@ -43,7 +43,7 @@ class GroupPlacement:
         self._listeners.append(listener)
 
     def registered_as(self, broker_epoch: int) -> None:
-        """Record a new lease; another broker may have coordinated the groups since the previous one."""
+        """Records a new lease. Another broker may have coordinated the groups since the previous one."""
         self._broker_epoch = broker_epoch
         self._notify(lambda _: True)
 
@@ -53,7 +53,7 @@ class GroupPlacement:
         self._notify(lambda _: True)
 
     def coordinator(self, group_id: str) -> BrokerInfo | None:
-        """The broker that coordinates a group; None: no live broker is known."""
+        """The broker that coordinates a group, or None if no live broker is known."""
         alive = {broker.broker_id: broker for broker in self._view.live_brokers()}
         broker_id = coordinator_of(group_id, alive)
         return alive[broker_id] if broker_id is not None else None

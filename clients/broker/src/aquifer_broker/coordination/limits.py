@@ -12,7 +12,7 @@ from kio.schema.errors import ErrorCode
 T = TypeVar("T")
 
 MAX_STORED_ID_LENGTH: Final = 1 << 18
-"""No longer id compresses enough for PostgreSQL's index, so none was ever stored."""
+"""A longer id cannot compress enough to fit PostgreSQL's index, so none was ever stored."""
 
 THREAD_FROM_BYTES: Final = 256 << 10
 """Member metadata of this size is parsed or encoded in a thread."""
@@ -77,7 +77,7 @@ def empty_group_bytes(group_id: str) -> int:
 
 
 async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
-    """The items, with pauses in which the broker serves others."""
+    """Yields the items, with pauses in which the broker serves other requests."""
     for number, item in enumerate(items, 1):
         yield item
         if number % _ITEMS_PER_TURN == 0:

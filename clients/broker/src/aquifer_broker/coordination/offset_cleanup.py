@@ -49,7 +49,7 @@ class OffsetCleanup:
         groups.on_moved(self._note_moved)
 
     async def run(self) -> None:
-        """One pass. It costs three listings, and further calls only for groups that it changes.
+        """Runs one pass. It costs three listings, and further calls only for groups that it changes.
 
         Raises:
             UnavailableError, TimeoutError: the metadata service does not respond; the next run continues.
@@ -73,7 +73,7 @@ class OffsetCleanup:
                     await self._delete_if_unused(group_id)
 
     async def _expire(self, group_id: str, due: Sequence[DueOffsets]) -> bool:
-        """Whether offsets were deleted. Nothing is awaited between the decision and its request."""
+        """Expires a group's due offsets, and returns whether any were deleted. Nothing is awaited between the decision and its request."""
         coordination = self._groups.coordination(group_id)
         expiry = plan_expiry(
             await self._groups.usage(group_id),

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 
 def coordinator_of(key: str, broker_ids: Iterable[int]) -> int | None:
-    """The broker for a group; when one broker leaves, only its groups move. None: there is no broker."""
+    """The broker for a group, or None if there is no broker. When one broker leaves, only its groups move."""
     return max(broker_ids, key=lambda broker_id: _weight(key, broker_id), default=None)
 
 

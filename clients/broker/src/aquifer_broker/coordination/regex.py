@@ -23,7 +23,7 @@ def checked_regex(regex: str) -> Any:
 
 @functools.lru_cache(maxsize=32)
 def compiled_regex(regex: str) -> Any:
-    """The protocol prescribes RE2. Matching takes time in proportion to the compiled size."""
+    """Compiles a regex with RE2, which the protocol prescribes. Matching takes time in proportion to the compiled size."""
     import re2  # noqa: PLC0415 - most brokers never need the native library
 
     options = re2.Options()

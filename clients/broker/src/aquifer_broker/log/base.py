@@ -1,4 +1,4 @@
-"""What handlers, transactions and tiering need of a partition's records, wherever those are kept."""
+"""The interface of a partition's log for handlers, transactions and tiering, wherever the records are kept."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
@@ -33,14 +33,14 @@ logger = structlog.get_logger(__name__)
 
 
 def admit_always() -> None:
-    """Admits every change."""
+    """The default `admit` callback, which allows every change."""
 
 
 class Log(ABC):
-    """A `PartitionLog` on disk, or the `Tail` of a coordinated partition. It lives in the event loop's thread.
+    """A partition's log: a `PartitionLog` on disk, or the `Tail` of a coordinated partition. Use it only in the event loop's thread.
 
     Attributes:
-        acknowledged_end: How far it must get to hold what this broker has acknowledged to producers. Only a tail can be short of it.
+        acknowledged_end: The offset after the last record that this broker has acknowledged to a producer. Only a tail can end below it.
     """
 
     def __init__(self, state: BaseState, clock: Clock, diskless: WalRecords, usage: Usage) -> None:
@@ -93,7 +93,7 @@ class Log(ABC):
 
     @property
     def highest_offset_in_remote_storage(self) -> int:
-        """-1: none known."""
+        """The last offset that is known to be copied to remote storage, or -1."""
         return self._state.highest_offset_in_remote_storage
 
     @property
@@ -134,7 +134,7 @@ class Log(ABC):
         return list(self._state.producers.entries())
 
     def active_producers(self) -> Sequence[ActiveProducer]:
-        """For DescribeProducers."""
+        """The state of all producers, as DescribeProducers reports it."""
         return [
             ActiveProducer(
                 producer_id=entry.producer_id,
@@ -181,7 +181,7 @@ class Log(ABC):
             self._epochs_changed()
 
     def remove_expired_producers(self, expiration_ms: int) -> int:
-        """Remove producers that have been inactive too long; return the count."""
+        """Removes producers that have been inactive too long, and returns their number."""
         return self._state.producers.remove_expired(expiry_time_ms(self._clock), expiration_ms)
 
     @property
@@ -193,14 +193,14 @@ class Log(ABC):
         return False
 
     def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
-        """All that is readable from an offset on, if it fits and is in memory, as it is for a reader that keeps up."""
+        """Returns all readable batches from an offset on if they are in memory and fit, as for a reader that keeps up. Otherwise returns None."""
         return self.diskless.read_now(offset, max_bytes, isolation)
 
     async def catch_up(self) -> None:
         """Returns once a leader's log has every record that was acknowledged before the call.
 
         Raises:
-            UnavailableError: It cannot be sure of that.
+            UnavailableError: The log cannot confirm that it is current.
         """
         return
 
@@ -215,7 +215,7 @@ class Log(ABC):
         return self.rolled_segments(from_offset, limit)
 
     def update_config(self, config: LogConfig) -> None:
-        """Takes effect at once."""
+        """Applies a changed topic configuration at once."""
         self._state.config = config
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
@@ -229,7 +229,7 @@ class Log(ABC):
         return self.move_log_start(offset, reason)
 
     def move_log_start(self, offset: int, reason: str) -> bool:
-        """As `increase_log_start_offset`, on this broker alone."""
+        """Raises the log start like `increase_log_start_offset`, but only on this broker. Returns whether it moved."""
         state = self._state
         if offset > state.high_watermark:
             raise OffsetOutOfRangeError(
@@ -251,7 +251,7 @@ class Log(ABC):
     @property
     @abstractmethod
     def is_online(self) -> bool:
-        """Whether the log exists, and any log dir that it needs works."""
+        """Whether the log still exists on this broker, and its log dir, if it has one, is online."""
 
     @property
     @abstractmethod
@@ -295,7 +295,7 @@ class Log(ABC):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Bytes from the batch holding `fetch_offset`, of one segment, never past the bound of the isolation.
+        """Reads batches of one segment, from the one that holds `fetch_offset` up to the bound of the isolation at most.
 
         Only LOG_END returns placeholders. Other reads materialise them, and raise `UnavailableError` if they cannot.
         They also start after empty batches, unless no records follow.
@@ -317,7 +317,7 @@ class Log(ABC):
     def aborted_transactions(
         self, fetch_offset: int, upper_bound: int
     ) -> Sequence[AbortedTransaction]:
-        """Aborted transactions that local segments know of, for a read of [fetch_offset, upper_bound) of older segments (Kafka's RemoteLogManager).
+        """The aborted transactions that local segments list for a remote read of [fetch_offset, upper_bound) (Kafka's RemoteLogManager).
 
         Raises:
             CorruptIndexError: A transaction index is corrupt.
@@ -327,11 +327,11 @@ class Log(ABC):
     def rolled_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """From the segment holding `from_offset` on, without the active one; at most `limit`."""
+        """Describes at most `limit` rolled segments, starting with the one that holds `from_offset`."""
 
     @abstractmethod
     def segment_data(self, base_offset: int) -> AbstractAsyncContextManager[LogSegmentData]:
-        """`async with` the parts of a rolled segment; they stay readable inside.
+        """A context manager for the log and indexes of a rolled segment, which stay readable while it is open.
 
         Raises:
             RemoteResourceNotFoundError: no such rolled segment.
@@ -363,7 +363,7 @@ class Log(ABC):
 
     @abstractmethod
     async def apply_local_retention(self) -> int:
-        """One retention pass (Kafka's UnifiedLog); number of segments deleted."""
+        """Runs one retention pass (Kafka's UnifiedLog), and returns the number of deleted segments."""
 
     def _advance_log_start(self, offset: int) -> None:
         state = self._state

@@ -13,12 +13,12 @@ from aquifer_broker.log.values import FetchIsolation, LogOffsets
 
 @dataclass(slots=True, kw_only=True)
 class BaseState:
-    """Changed only in the event loop's thread.
+    """The offsets, producers and leader epochs of a log. Change them only in the event loop's thread.
 
     Attributes:
-        log_start_offset: Assigned only by the log itself, like `first_local_offset`.
+        log_start_offset: The first offset, including the remote part. Only the log assigns it and `first_local_offset`.
         first_local_offset: Where the local part starts; counts only when the topic is tiered.
-        highest_offset_in_remote_storage: -1: none known.
+        highest_offset_in_remote_storage: The last offset that is known to be copied, or -1.
         wal_floor: Placeholders of this WAL epoch and earlier ones are refused.
         wal_released_offset: Batches below it no longer need their WAL files.
     """
@@ -51,7 +51,7 @@ class BaseState:
         return min(self.high_watermark, max(unstable, self.log_start_offset))
 
     def upper_bound(self, isolation: FetchIsolation) -> int:
-        """Offset, exclusive, that a read may not pass."""
+        """The exclusive upper offset bound of a read with this isolation."""
         if isolation is FetchIsolation.HIGH_WATERMARK:
             return self.high_watermark
         if isolation is FetchIsolation.LOG_END:

@@ -1,4 +1,4 @@
-"""What a log has lost outside this broker's disk."""
+"""Tracks the records of a log that are lost or unreadable in remote storage or WAL files."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -14,7 +14,7 @@ class Losses:
     """The gaps that the cluster has recorded, and the failures that this broker has met.
 
     Attributes:
-        gaps: Set when the partition is hosted.
+        gaps: Returns the offset ranges that the cluster has recorded as lost. It is set when the partition is hosted.
         load_failure: Why the last attempt to load or update the log has failed; empty after a success.
     """
 
@@ -24,15 +24,15 @@ class Losses:
         self._unreadable = (-1, "", -inf)
 
     def gap_at(self, offset: int) -> Gap | None:
-        """The recorded gap that has an offset."""
+        """The recorded gap that contains an offset, if any."""
         return next((gap for gap in self.gaps() if offset in gap.offsets), None)
 
     def note_unreadable(self, offset: int, cause: str) -> None:
-        """The object with this offset is missing or corrupt."""
+        """Records that the object with this offset is missing or corrupt."""
         self._unreadable = offset, cause, time.monotonic() + _REPORTED_S
 
     def note_read(self, offsets: range) -> None:
-        """These offsets are readable, as after a repair."""
+        """Records that these offsets were read, which clears a failure among them."""
         if self._unreadable[0] in offsets:
             self._unreadable = (-1, "", -inf)
 

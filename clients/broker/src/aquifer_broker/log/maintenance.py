@@ -111,7 +111,7 @@ class LogMaintenance:
         self._listeners.append(listener)
 
     def rolled(self, topic_id_partition: TopicIdPartition) -> None:
-        """Schedule a rolled segment to be flushed; listeners are notified afterwards."""
+        """Schedules a rolled segment to be flushed. Listeners are notified afterwards."""
         self._rolled.add(topic_id_partition)
         self._flush_loop.wake()
 
@@ -125,7 +125,7 @@ class LogMaintenance:
         return {loop.name: loop.seconds_since_success() for loop in self._loops}
 
     async def flush_rolled(self) -> None:
-        """Flush the segments rolled since the last run and notify listeners."""
+        """Flushes the segments rolled since the last run, and notifies the listeners."""
         rolled, self._rolled = self._rolled, set()
         logs = [log for log in self._logs() if log.topic_id_partition in rolled]
         slots = asyncio.Semaphore(_FLUSHED_AT_ONCE)
@@ -148,7 +148,7 @@ class LogMaintenance:
             await self._attempt(log, log.flush_if_due)
 
     async def run_retention(self) -> int:
-        """One retention pass over every log; number of segments deleted."""
+        """Runs one retention pass over every log, and returns the number of deleted segments."""
         deleted = 0
         for log in (*self._logs(), *self._tails()):
             try:

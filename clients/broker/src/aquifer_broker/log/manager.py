@@ -60,7 +60,7 @@ class LogManager:
         declare_starts: DeclareStarts = declare_nothing,
         ask_fates: AskFates | None = None,
     ) -> None:
-        """Nothing is touched before the context is entered.
+        """Does no I/O before the context is entered.
 
         Args:
             log_dirs: `log.dirs`.
@@ -147,7 +147,7 @@ class LogManager:
         self._dirs.broker_epoch = broker_epoch
 
     def get(self, topic: str, partition: int) -> PartitionLog | None:
-        """The log if it is open here, on a disk.
+        """Returns a partition's open log on disk, or None.
 
         Raises:
             LogStorageError: it is in an offline log dir.
@@ -157,7 +157,7 @@ class LogManager:
         return self._logs.get(key)
 
     def find(self, topic: str, partition: int) -> Log | None:
-        """As `get`, but a tail will do as well."""
+        """Returns a partition's tail or its open log on disk, or None. Raises like `get`."""
         return self._tails.get((topic, partition)) or self.get(topic, partition)
 
     def has(self, topic_id_partition: TopicIdPartition) -> bool:
@@ -170,7 +170,7 @@ class LogManager:
         return tuple(log for key, log in self._logs.items() if self._dirs.dir_of(key).guard.online)
 
     def tails(self) -> Collection[Tail]:
-        """Every tail."""
+        """The tails of all coordinated partitions on this broker."""
         return tuple(self._tails.values())
 
     async def open_log(
@@ -182,14 +182,14 @@ class LogManager:
         log_dir: Path | None = None,
         is_new: bool = False,
     ) -> PartitionLog:
-        """The existing log, loaded, or the one in the trash, or a new one. Idempotent.
+        """Returns a partition's log. It loads the existing one, restores one from the trash, or creates a new one. Idempotent.
 
         A log of another topic id under the same name goes to the trash.
 
         Args:
-            config: The topic's configuration; None: the defaults.
-            replicated: False: the high watermark is the end offset.
-            log_dir: Where to create a new log; None: the dir with the fewest logs.
+            config: The topic's configuration, or None for the defaults.
+            replicated: Whether replication advances the high watermark. Otherwise it follows the log end.
+            log_dir: Where to create a new log. The default is the dir with the fewest logs.
             is_new: The partition has certainly never been on this broker, so that a log dir that is missing cannot have it.
 
         Raises:
@@ -224,7 +224,7 @@ class LogManager:
             return log
 
     async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
-        """An empty tail, in place of any open log of that name."""
+        """Creates an empty tail, which replaces any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         async with self._locks.hold(key):
             if key in self._logs and not self.has(topic_id_partition):
@@ -341,7 +341,7 @@ class LogManager:
         return self._maintenance.seconds_since_success()
 
     async def run_retention(self) -> int:
-        """One retention pass over every log now; number of segments deleted."""
+        """Runs one retention pass over every log now, and returns the number of deleted segments."""
         return await self._maintenance.run_retention()
 
     async def write_checkpoints(self) -> None:
@@ -353,7 +353,7 @@ class LogManager:
             listener(size_bytes)
 
     async def _restore(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
-        """Clears the partition's name of other topics' logs. If it has none of its own, one from the trash is put back."""
+        """Discards logs of other topics under the partition's name. If the partition then has no log, restores one from the trash and returns its dir."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
             await on_disk(self._dirs.settle, topic_id_partition)

@@ -67,7 +67,7 @@ class PartitionLog(Log):
     raises to prevent it: that is where leadership is checked.
 
     Attributes:
-        checked_epoch: The leader epoch for which the log was last found fit to lead; -1: none since it was opened.
+        checked_epoch: The leader epoch for which the log was last found fit to lead, or -1 if it has not been since it was opened.
     """
 
     _state: LogState
@@ -238,7 +238,7 @@ class PartitionLog(Log):
     def copyable_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        """Only flushed ones: after a power cut the log would reuse the offsets of the others."""
+        """The rolled segments that are flushed. After a power cut the log would reuse the offsets of the others."""
         durable_end = self._state.recovery_point
         rolled = self.rolled_segments(from_offset, limit)
         return [segment for segment in rolled if segment.end_offset < durable_end]
@@ -420,24 +420,24 @@ class PartitionLog(Log):
         return self.config.compact or self._state.was_compacted
 
     async def flush(self) -> None:
-        """fsync up to the end offset; moves the recovery point."""
+        """Flushes the log up to its end, and moves the recovery point there."""
         now_ms = self._resources.clock.now_ms()
         with self._guard:
             await flush_log(self._state, self._state.log_end_offset)
         self._flushed_ms = now_ms
 
     async def flush_if_due(self) -> None:
-        """fsync when the last one was `flush.ms` ago or more."""
+        """Flushes the log if the last flush was at least `flush.ms` ago."""
         if self._resources.clock.now_ms() - self._flushed_ms >= self.config.flush_ms:
             await self.flush()
 
     async def flush_rolled(self) -> None:
-        """fsync the rolled segments; moves the recovery point to the active segment."""
+        """Flushes the rolled segments, and moves the recovery point to the active segment."""
         with self._guard:
             await flush_log(self._state, self.active_base_offset)
 
     def update_config(self, config: LogConfig) -> None:
-        """Takes effect at once. A topic whose tiering ends keeps only its local part, and has nothing remote any more (KIP-405)."""
+        """Applies a changed configuration at once. When tiering ends, the log keeps only its local part (KIP-405)."""
         state = self._state
         if state.config.tiered and not config.tiered:
             state.log_start_offset = state.local_log_start_offset
@@ -468,7 +468,7 @@ class PartitionLog(Log):
     async def switch_to(
         self, final: Path, log_dir: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
-        """Finish a copy while appends wait, then switch to it. References to this log stay valid.
+        """Finishes a copy while appends wait, then switches to it. References to this log stay valid.
 
         Args:
             log_dir: The containing log dir, which gets the log's checkpoints.

@@ -75,16 +75,16 @@ def _locate(
     active = state.segments.active
     if is_follower and (recent := active.recent_range(offset)) is not None:
         return active, *recent, offset
-    found = None
+    start = None
     for segment in state.segments.from_offset(offset):
         if segment.base_offset >= bound:
             break
         location = segment.find(offset) if is_follower else segment.find_records(offset, bound)
         if location is not None:
-            found = segment, location.position, location.end_position, location.base_offset
+            start = segment, location.position, location.end_position, location.base_offset
             if is_follower or not location.is_empty:
                 break
-    return found
+    return start
 
 
 def _logical_end(state: LogState, segment: LogSegment, bound: int) -> int:
@@ -110,13 +110,13 @@ def local_aborted_transactions(
 def aborted_transactions(
     state: LogState, from_base_offset: int, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
-    """Those of a range, as the segments from an offset on list them."""
-    found: list[AbortedTransaction] = []
+    """The aborted transactions that overlap [fetch_offset, upper_bound), from the indexes of the segments from `from_base_offset` on."""
+    aborted: list[AbortedTransaction] = []
     for segment in state.segments.from_offset(from_base_offset):
         chosen, complete = collect_aborted(
             segment.transaction_index.entries, fetch_offset, upper_bound
         )
-        found += chosen
+        aborted += chosen
         if complete:
             break
-    return found
+    return aborted

@@ -15,7 +15,7 @@ DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[Non
 
 
 async def declare_nothing(_: object) -> None:
-    """For a broker without a metadata service."""
+    """The `DeclareStarts` of a log that has no metadata service to tell."""
 
 
 def _ignore(_: object) -> None:
@@ -24,7 +24,7 @@ def _ignore(_: object) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogResources:
-    """Shared by the logs of one log dir.
+    """The dependencies that the logs of one log dir share.
 
     Attributes:
         guard: the log dir's guard.

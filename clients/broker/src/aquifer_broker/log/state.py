@@ -22,7 +22,7 @@ class LogState(BaseState):
         finished: Closed segments whose final index entries are not flushed yet.
         cleaned: Progress of compaction.
         was_compacted: The log may lack records that another replica has. It stays set, unlike `cleaned`.
-        closed: No more segments will be ended.
+        closed: The log was closed cleanly, so its active segment needs no recovery.
         epochs_saved: Whether the leader epoch checkpoint is up to date.
         may_lack_records: Local files were lost that remote storage may have; set until the two were compared.
         epochs_completed: Remote storage was asked for leader epochs older than the local log.
@@ -62,7 +62,7 @@ class LogState(BaseState):
             self.was_compacted = True
 
     def segments_in_step(self, offset: int = 0) -> Iterator[LogSegment]:
-        """Iterate from the segment that may hold an offset, tolerating changes while the caller awaits.
+        """Iterates from the segment that may hold an offset, tolerating changes while the caller awaits.
 
         Segments deleted concurrently are skipped, and after a move the files are those in the new
         directory.

@@ -12,7 +12,7 @@ logger = structlog.get_logger(__name__)
 
 
 def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """(timestamp, offset) of the first matching record."""
+    """The timestamp and offset of a batch's first record that is at or after both `timestamp_ms` and `start_offset`, if any."""
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:
@@ -23,9 +23,9 @@ def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
 
 
-def with_epoch(state: BaseState, found: tuple[int, int]) -> TimestampAndOffset:
-    """Completes a result of `in_batch`."""
-    timestamp_ms, offset = found
+def with_epoch(state: BaseState, match: tuple[int, int]) -> TimestampAndOffset:
+    """Adds the leader epoch to a result of `in_batch`."""
+    timestamp_ms, offset = match
     return TimestampAndOffset(
         timestamp_ms=timestamp_ms,
         offset=offset,

@@ -19,7 +19,7 @@ _INTERVAL_S: Final = 10.0
 
 
 class TopicFates(NamedTuple):
-    """Topics that are in the cluster's trash, and topics that are gone for good. Others exist."""
+    """The cluster's answer about topics: `kept` are in its trash, and `gone` are deleted for good. All others exist."""
 
     kept: Collection[KafkaUuid]
     gone: Collection[KafkaUuid]
@@ -39,11 +39,11 @@ class TrashKeeper:
         self.loop = SupervisedLoop("log_trash", self._erase_expired, interval_s=_INTERVAL_S)
 
     async def load(self, log_dirs: Iterable[LogDir]) -> None:
-        """Finds what earlier processes have left."""
+        """Finds the trashed logs that earlier processes have left."""
         await on_disk(self._trash.load, log_dirs)
 
     async def add(self, log: TrashedLog) -> None:
-        """Takes a directory that was just set aside."""
+        """Adds a log whose directory was just renamed to `*-stray`."""
         async with self._turn:
             self._trash.add(log)
         self.loop.wake()

@@ -29,19 +29,19 @@ class LogGrowth(NamedTuple):
 
 
 class Usage(Protocol):
-    """Reads only memory. Sizes count batches as consumers receive them."""
+    """The figures of one log, computed from memory alone. Sizes count batches as consumers receive them."""
 
     def wal(self) -> WalUsage | None:
-        """None if the log needs no WAL file."""
+        """The offsets and size of the records that still need WAL files, or None if there are none."""
 
     def growth(self) -> LogGrowth | None:
-        """Since the first record or, for a segment that was loaded from disk, since that segment's newest."""
+        """The growth since the first record or, if the first segment was loaded from disk, since that segment's newest record."""
 
     def records_per_batch(self) -> float:
         """The average in the newest diskless segment, or else in the active one; 0 if unknown."""
 
     def active_segment(self, diskless_segment_ms: int | None) -> ActiveSegment | None:
-        """None while it is empty."""
+        """The size and roll times of the active segment, or None while it is empty."""
 
 
 class LogUsage:
@@ -66,7 +66,7 @@ class LogUsage:
         return LogGrowth(first.max_timestamp_ms, self._state.end_of(first), size_bytes)
 
     def records_per_batch(self) -> float:
-        """The offset index has an entry for every batch only if they are larger than its interval."""
+        """Estimates a classic segment's batches from its offset index, which has an entry for each only if they exceed the index interval."""
         state = self._state
         active = state.segments.active
         summary = next(reversed(state.segments.diskless.values()), None)
@@ -114,7 +114,7 @@ def active_segment(
     diskless_since_ms: int | None,
     diskless_segment_ms: int | None,
 ) -> ActiveSegment:
-    """Besides appends, local retention and the age of a diskless segment roll it."""
+    """Describes an active segment. Local retention and the age limit of diskless segments roll it even without appends."""
     idle_ms = []
     retention_ms = config.effective_local_retention_ms
     if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:

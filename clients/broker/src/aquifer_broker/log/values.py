@@ -48,7 +48,7 @@ class AppendInfo(NamedTuple):
 
 
 class LogOffsets(NamedTuple):
-    """All offsets of a log at one moment (KIP-405). -1 in `highest_offset_in_remote_storage`: none."""
+    """All offsets of a log at one moment (KIP-405). `highest_offset_in_remote_storage` is -1 if nothing is known to be copied."""
 
     log_start_offset: int
     local_log_start_offset: int
@@ -58,7 +58,7 @@ class LogOffsets(NamedTuple):
     highest_offset_in_remote_storage: int
 
     def bound(self, isolation: FetchIsolation) -> int:
-        """Offset, exclusive, that a read may not pass."""
+        """The exclusive upper offset bound of a read with this isolation."""
         if isolation is FetchIsolation.HIGH_WATERMARK:
             return self.high_watermark
         return (

@@ -251,7 +251,7 @@ class PeerClient:
         }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:
-        """A machine that vanishes closes no socket, and its successor must not wait for the deadline."""
+        """Disconnects from brokers whose registration changed. A vanished machine closes no socket, and its successor must not wait for the deadline."""
         if change.brokers_changed:
             before, self._registrations = self._registrations, self._current_registrations()
             for (broker_id, _), lane in self._lanes.items():

@@ -29,7 +29,7 @@ class PeerIdentity:
         listeners: frozenset[str],
         is_authorized: Callable[[Client], bool],
     ) -> None:
-        """Brokers are recognised only on `listeners`."""
+        """Other brokers are recognised only on `listeners`."""
         self.client_id = _client_id(BrokerInfo(broker_id=node_id, incarnation=incarnation))
         self._view = view
         self._is_authorized = is_authorized

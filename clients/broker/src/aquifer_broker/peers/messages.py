@@ -14,7 +14,7 @@ RESPONSE_HEADER: Final = struct.Struct(">ih")
 
 
 class RequestKind(IntEnum):
-    """The kinds; a number is never reused."""
+    """The API keys of inter-broker requests. A number is never reused."""
 
     INTERRUPT_FETCH = FIRST_KIND
     DESCRIBE_INTENT = FIRST_KIND + 0x01

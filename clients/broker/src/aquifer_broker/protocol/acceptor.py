@@ -22,7 +22,7 @@ logger = structlog.get_logger(__name__)
 
 _BACKLOG: Final = 512
 _ACCEPTS_PER_ITERATION: Final = 16
-"""Few, so that a flood of handshakes leaves the event loop time for requests."""
+"""The number is small, so that a flood of handshakes leaves the event loop time for requests."""
 _RETRY_S: Final = 0.1
 
 

@@ -20,7 +20,7 @@ logger = structlog.get_logger(__name__)
 
 _LOG_INTERVAL_S: Final = 10.0
 _FEW_CONNECTIONS: Final = 32
-"""So many are accepted even when descriptors are short, so that an operator can still delete topics."""
+"""This many connections are accepted even when descriptors are short, so that an operator can still delete topics."""
 
 
 class Limit(StrEnum):
@@ -91,7 +91,7 @@ class _Logins:
                 del self._alike[key]
 
     def suspects(self, host: str) -> list[OrderedDict[Slot, None]]:
-        """Groups that a flood would be in: those of a new connection's host, and the oldest one's."""
+        """The groups of unauthenticated connections that a flood would be in: those from `host`, and those from the oldest connection's host."""
         if not self.slots:
             return []
         hosts = (next(iter(self.slots)).host, host)
@@ -121,7 +121,7 @@ class Admission:
         self.configure(limits)
 
     def configure(self, limits: ConnectionLimits) -> None:
-        """Applies all but the overrides. As in Kafka, only a lower broker-wide count closes connections."""
+        """Applies all limits except the overrides. As in Kafka, only a lower broker-wide count closes connections."""
         self._limits = limits
         rates: dict[str | None, int] = {None: limits.rate}
         rates.update(limits.listener_rates.items())
@@ -146,7 +146,7 @@ class Admission:
         return min(1.0, max((bucket.delay_s() for bucket in self._buckets(listener)), default=0.0))
 
     def admit(self, slot: Slot, descriptor: int) -> bool:
-        """Counts a new connection until `release`. False: the caller must close it."""
+        """Counts a new connection until `release`. Returns False if it is refused, in which case the caller must close it."""
         listener, host = slot.listener, slot.host
         for bucket in self._buckets(listener):
             bucket.take(1)
@@ -177,7 +177,7 @@ class Admission:
             logins.add(slot)
 
     def logged_in(self, slot: Slot) -> None:
-        """The connection has a principal, so new ones no longer replace it."""
+        """Records that a connection has authenticated, so that new ones no longer replace it."""
         self._logins[slot.listener].discard(slot)
         if slot.listener == self._protected:
             self._close_excess()

@@ -33,7 +33,7 @@ class ResponseBudget:
         return min(wanted_bytes, max(floor_bytes, self._limit_bytes - self.used_bytes))
 
     def hold(self, size_bytes: int) -> None:
-        """Count bytes queued for a client."""
+        """Counts bytes queued for a client."""
         self.used_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:
@@ -41,7 +41,7 @@ class ResponseBudget:
         self.used_bytes -= size_bytes
 
     def claim(self, sender: Hashable, size_bytes: int) -> None:
-        """Notes that some held bytes are not records. A sender without claims may exceed its share.
+        """Charges a sender for held bytes that are not records. A sender's first claim may exceed its share.
 
         Raises:
             InvalidRequestError: the sender's claims exceed its share, or those of all senders the budget.

@@ -34,12 +34,12 @@ _HANG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class Dispatch(Protocol):
-    """Returns one frame."""
+    """Handles one request frame."""
 
     def __call__(
         self, frame: memoryview, client: Client
     ) -> Awaitable[Reply | Deferred[Reply] | None]:
-        """None: no response is sent (Produce with acks=0). `AquiferError`: the connection is closed."""
+        """Returns the response, or None if there is none (Produce with acks=0). An `AquiferError` closes the connection."""
         ...
 
 
@@ -111,7 +111,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         return self._dispatching or bool(self._pending)
 
     def is_idle_since(self, oldest_s: float) -> bool:
-        """No traffic since then, no request in progress and no response being read."""
+        """Whether the connection has waited for its client, without traffic, since `oldest_s`. A throttled connection is not idle."""
         waits_for_client = not self.busy or not self._drained.is_set()
         return (
             waits_for_client
@@ -120,13 +120,13 @@ class KafkaChannel(asyncio.BufferedProtocol):
         )
 
     def holds_up_others_since(self, oldest_s: float) -> bool:
-        """Holds request budget, and has neither sent nor read enough since then to release it."""
+        """Whether the connection holds request budget, and has neither sent nor read enough since `oldest_s` to release it."""
         return self._state.is_stalled_since(oldest_s) or (
             not self._drained.is_set() and self._has_large_request_since(oldest_s)
         )
 
     def end_large_long_poll(self, oldest_s: float) -> None:
-        """Ends a long poll that has held request budget since then."""
+        """Ends the long poll of a large request that has held request budget since `oldest_s`."""
         if self._has_large_request_since(oldest_s):
             self._client.end_long_polls()
 
@@ -262,7 +262,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 await self._wait_for_pending(
                     self._max_pending_weight - 1 if api == self._pending_api else 0
                 )
-            # Muted by a deferred response; others must not wait for the turn meanwhile.
+            # A deferred response has muted the client. If it has the request budget's turn, others must not wait for that meanwhile.
             if client.muted_until_s and not self._state.has_turn:
                 await self._wait_until_unmuted()
             reply = await self._server.dispatch(frame, client)
@@ -310,7 +310,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         client.muted_until_s = 0.0
 
     def _has_hung_up(self) -> bool:
-        """A transport does not notice the end of a connection while it is paused."""
+        """Whether the client has closed a paused connection, which the transport does not notice by itself."""
         if not self._paused:
             return False
         connected = self._transport.get_extra_info("socket")
@@ -341,7 +341,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._flush()
 
     async def _gather(self, reply: Reply) -> None:
-        """Responses that become ready together, as after a commit, share a system call."""
+        """Queues a response, so that those that become ready together, as after a commit, share a system call."""
         if not self._gathered:
             asyncio.get_running_loop().call_soon(self._flush)
         self._gathered += reply.buffers

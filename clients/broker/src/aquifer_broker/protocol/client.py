@@ -43,7 +43,7 @@ class Authentication(Protocol):
 
 
 class Route(NamedTuple):
-    """Whether Metadata sends a producer to this broker in a leader epoch, and until which monotonic time it is refused."""
+    """How a producer is routed for a coordinated partition: whether Metadata sends it here in a leader epoch, and until which monotonic time it is refused."""
 
     leader_epoch: int
     is_here: bool
@@ -120,18 +120,18 @@ class Client:
         )
 
     def watch(self, watcher: Callable[[], None]) -> Callable[[], None]:
-        """Register a callback for when a long poll should end early; return a function that removes it."""
+        """Registers a callback for when long polls should end early, and returns a function that removes it."""
         self._watchers.add(watcher)
         return lambda: self._watchers.discard(watcher)
 
     def end_long_polls(self) -> None:
-        """Ends long polls."""
+        """Makes the client's long polls return now."""
         self.long_polls_ended = True
         for watcher in tuple(self._watchers):
             watcher()
 
     def leave(self) -> None:
-        """The connection ended."""
+        """Marks the connection as closed, which also ends its long polls."""
         self.gone = True
         self.end_long_polls()
 

@@ -70,7 +70,7 @@ class RequestTooLargeError(MalformedRequestError):
 
 
 class LongRequestError(Exception):
-    """A request has more elements than the caller has time for."""
+    """A request has too many elements to be decoded on the event loop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,7 +33,7 @@ logger = structlog.get_logger(__name__)
 _QUICK_ELEMENTS: Final = 1_000
 """A request or response with more is decoded or encoded in a thread."""
 _ELEMENT_S: Final = 25e-6
-"""How long each element entitles a long request to its place while the handler waits."""
+"""For each of its elements, a long request stays admitted this long while its handler waits."""
 _SMALL_RESPONSE_BYTES: Final = 64 * 1024
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
 _FETCHES: Final = frozenset({ApiKey.FETCH, ApiKey.SHARE_FETCH})
@@ -82,7 +82,7 @@ class Handler(Protocol):
     """Handles the requests of one API; None only for Produce with acks=0."""
 
     def __call__(self, call: Call) -> Awaitable[Mapping[str, Any] | Deferred[Any] | None]:
-        """Must not raise for anything that the protocol has an error code for."""
+        """Returns the response. It must not raise for anything that the protocol has an error code for."""
         ...
 
 
@@ -106,7 +106,7 @@ class Dispatcher:
         self._next_log_s = 0.0
 
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
-        """Decodes, handles, encodes. A connection that has used up its slice of time then waits for a turn."""
+        """Decodes a request, calls its handler and encodes the response. A connection that has used up its time slice then waits for a turn."""
         pace = Pace(self._pacer, client)
         self._pacer.is_spent(client)
         try:
@@ -220,7 +220,7 @@ class Dispatcher:
     def _refuse(
         self, header: _Header, client: Client, error: InvalidRequestError, *, has_no_effect: bool
     ) -> Reply:
-        """The error response. Raises the error, which closes the connection, if none would be true or possible."""
+        """Returns the response that refuses a request. If that would be untrue or impossible, raises the error, which closes the connection."""
         api_key, version, _ = header
         if (now_s := time.monotonic()) >= self._next_log_s:
             self._next_log_s = now_s + _REFUSAL_LOG_INTERVAL_S

@@ -66,7 +66,7 @@ def without_none(hint: Any) -> Any:
 
 
 def check_known(entity_type: type[Any], name: str) -> None:
-    """Accept a field name that exists in another version of the entity."""
+    """Raises `KeyError` unless some version of the entity has a field of this name."""
     api_key: int = entity_type.__api_key__
     for version in schema_name_map[api_key_map[api_key]]:
         module = sys.modules[load_response_schema(api_key, version).__module__]

@@ -98,7 +98,7 @@ class FrameDecoder:
         return [frame]
 
     def discard(self) -> None:
-        """Drop buffered bytes and stop decoding. Idempotent."""
+        """Drops buffered bytes and stops decoding. Idempotent."""
         self._chunk = bytearray(SIZE_BYTES)
         self._filled = self._partial_bytes = self._frame_filled = 0
         self._frame = None

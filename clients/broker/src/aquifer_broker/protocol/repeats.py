@@ -52,7 +52,7 @@ class _Names:
 
 
 def _topic(name_field: str) -> _Key:
-    """An id takes precedence, as in the handlers."""
+    """The key of a topic in a request: its id if it has one, as in the handlers, and otherwise its name."""
     return lambda item: getattr(item, "topic_id", None) or getattr(item, name_field, None)
 
 

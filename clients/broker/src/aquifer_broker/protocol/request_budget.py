@@ -94,7 +94,7 @@ class Claim:
         return self._has_turn
 
     def read_limit(self, *, is_ahead: bool) -> int:
-        """The most bytes that the next read may take."""
+        """The maximum number of bytes that the next read may take."""
         if self._has_turn or self.held_bytes == self.size_bytes:
             return self.size_bytes
         budget = self._budget

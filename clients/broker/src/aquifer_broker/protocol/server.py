@@ -22,7 +22,7 @@ __all__ = ["Dispatch", "KafkaServer"]
 logger = structlog.get_logger(__name__)
 
 _LOGIN_REQUESTS_PER_ITERATION: Final = 64
-"""So that strangers who all send at once cannot keep the event loop for seconds."""
+"""This limit ensures that unauthenticated clients who all send at once cannot keep the event loop for seconds."""
 
 
 class KafkaServer:
@@ -115,7 +115,7 @@ class KafkaServer:
                 connection.abort()
 
     async def close_stalled(self) -> None:
-        """Frees request budget that others wait for; called periodically. Free while nobody waits."""
+        """Closes stalled connections, and ends large long polls, while others wait for request budget. It is called periodically."""
         if not self.budget.waiting:
             return
         oldest_s = time.monotonic() - self._max_stall_s

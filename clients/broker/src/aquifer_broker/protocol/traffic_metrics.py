@@ -47,6 +47,6 @@ class _OpenConnections:
 
 
 def connections_changed(by: int) -> None:
-    """Adjust the number of open connections."""
+    """Adjusts the number of open connections."""
     _OpenConnections.count += by
     _CONNECTIONS.set(_OpenConnections.count)

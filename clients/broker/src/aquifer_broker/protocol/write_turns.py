@@ -18,7 +18,7 @@ class WriteScheduler:
         self._taken = False
 
     async def next(self) -> None:
-        """Wait for permission to write; immediate if no write happened in this iteration."""
+        """Waits for permission to write, which is immediate if no write happened in this iteration."""
         loop = asyncio.get_running_loop()
         if self._taken:
             turn: asyncio.Future[None] = loop.create_future()
@@ -40,7 +40,7 @@ class WriteScheduler:
 
 
 def slices_of(buffers: Sequence[Buffer], max_bytes: int) -> Iterator[list[Buffer]]:
-    """Split buffers into slices of bounded total size, in order and without copying."""
+    """Splits buffers into slices of bounded total size, in order and without copying."""
     taken: list[Buffer] = []
     left = max_bytes
     for buffer in buffers:

@@ -86,7 +86,7 @@ class Security:
         self._warn_of_oauth()
 
     async def findings(self, broker: str) -> list[Finding]:
-        """What keeps clients from signing in to the broker with that name."""
+        """The problems that keep clients from signing in. `broker` is the name under which they are reported."""
         return await self.oauth.findings(broker) if self.oauth else []
 
     def is_unrestricted(self, client: Client) -> bool:

@@ -70,8 +70,8 @@ class SaslExchange:
     def _verifier(self, name: str) -> tuple[bytes, bytes, bytes, int]:
         self.user = name
         key = (name, self.mechanism)
-        found = self._users.verifier(*key) or self._stored(*key) or self._users.decoy(*key)
-        return found.salt, found.stored_key, found.server_key, found.iterations
+        credential = self._users.verifier(*key) or self._stored(*key) or self._users.decoy(*key)
+        return credential.salt, credential.stored_key, credential.server_key, credential.iterations
 
 
 async def log_in(

@@ -50,8 +50,8 @@ def _find_mistake(source: str) -> str | None:
     unescaped = re.sub(r"\\(u[0-9a-fA-F]{4}|[^\w\s])", "_", source)
     if "\\" in unescaped:
         return r"write a backslash in a password as \\"
-    if found := find_quotes_or_comment(unescaped.partition("=")[2]):
-        return f"the password {found}; remove that, or put a backslash before a character of the password"
+    if mistake := find_quotes_or_comment(unescaped.partition("=")[2]):
+        return f"the password {mistake}; remove that, or put a backslash before a character of the password"
     return None
 
 

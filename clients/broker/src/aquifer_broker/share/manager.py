@@ -144,9 +144,9 @@ class ShareManager:
 
     def not_led(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, GroupError]:
         """The errors of the partitions that this broker does not lead, found without starting a load."""
-        found = ((key, self._hosted.leader_or_home(*key)) for key in keys)
+        leaders = ((key, self._hosted.leader_or_home(*key)) for key in keys)
         return {
-            key: GroupError(code, _NOT_LED) for key, code in found if isinstance(code, ErrorCode)
+            key: GroupError(code, _NOT_LED) for key, code in leaders if isinstance(code, ErrorCode)
         }
 
     async def attach(

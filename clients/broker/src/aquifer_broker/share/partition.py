@@ -20,7 +20,7 @@ InitialOffset = Callable[[str, Partition], Awaitable[int]]
 
 
 class SharePartition:
-    """Any failure of the store makes it stale; a new instance continues from the stored state.
+    """One share group's delivery state in one partition. Any failure of the store makes it stale, and a new instance continues from the stored state.
 
     Attributes:
         waiters: Events of long polls, set when records may have become available.
@@ -45,7 +45,7 @@ class SharePartition:
 
     @property
     def is_stale(self) -> bool:
-        """Whether it must be replaced."""
+        """Whether the store has failed or the leader epoch has ended, so that this instance must be replaced."""
         return self._failed or not self.hosted.leads_in(self._leader_epoch)
 
     @property
@@ -70,7 +70,7 @@ class SharePartition:
                     self._leader_epoch,
                     self._token,
                 )
-                # The previous home may have delivered records that a tail has yet to get.
+                # In a coordinated partition, the previous leader may have delivered records that this tail has yet to get.
                 await log.catch_up()
                 start = state.start_offset
                 if start < 0:

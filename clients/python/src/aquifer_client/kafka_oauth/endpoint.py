@@ -40,7 +40,7 @@ class Token:
 
 
 def fetch_token(login: OAuthLogin, timeout_s: float) -> Token:
-    """Blocks; the timeout applies to each step of the exchange.
+    """Gets a token from the login's URL or file. It blocks, and the timeout applies to each step of the exchange.
 
     Raises:
         UnavailableError: the provider is unreachable or overloaded.
@@ -117,7 +117,7 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
 
 
 def _opener(login: OAuthLogin) -> urllib.request.OpenerDirector:
-    """It follows no redirect, which would take the secret elsewhere."""
+    """Builds an opener that follows no redirect, which would take the secret elsewhere."""
     opener = urllib.request.OpenerDirector()
     opener.add_handler(urllib.request.ProxyHandler())
     opener.add_handler(urllib.request.HTTPHandler())
@@ -159,7 +159,7 @@ def _provider(login: OAuthLogin) -> str:
 
 
 def _claims(token: str) -> dict[str, Any]:
-    """Unverified; none if the token is no JWT."""
+    """The token's claims, unverified. They are empty if the token is not a JWT."""
     with suppress(ValueError, IndexError):
         return _object(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
     return {}
@@ -167,8 +167,8 @@ def _claims(token: str) -> dict[str, Any]:
 
 def _object(data: bytes) -> dict[str, Any]:
     with suppress(ValueError, RecursionError):
-        if isinstance(found := json.loads(data), dict):
-            return found
+        if isinstance(parsed := json.loads(data), dict):
+            return parsed
     return {}
 
 

@@ -28,11 +28,11 @@ _EXTENSION: Final = "extension_"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OAuthLogin:
-    """Where tokens come from. A `file:` URL needs no client.
+    """The settings for getting OAuth tokens. A `file:` URL needs no client id or secret.
 
     Attributes:
         encodes: the client id and secret are URL-encoded in the header, as RFC 6749 asks and Java does not by default.
-        trust: for the provider's certificate.
+        trust: the CAs that verify the provider's certificate.
     """
 
     url: str = field(repr=False)
@@ -46,7 +46,7 @@ class OAuthLogin:
 
     @classmethod
     def take(cls, unused: dict[str, str], jaas: Mapping[str, str]) -> Self:
-        """Removes its properties from `unused`. As in Java, they override the JAAS options.
+        """Reads the login, and removes its properties from `unused`. As in Java, they override the JAAS options.
 
         Raises:
             InvalidConfigurationError: one is missing or invalid. The message has no secret.
@@ -104,19 +104,21 @@ def _checked_url(url: str) -> str:
 def _take_extensions(
     unused: dict[str, str], jaas: Mapping[str, str]
 ) -> tuple[tuple[str, str], ...]:
-    """RFC 7628 limits their names and values."""
+    """Reads the SASL extensions, whose names and values RFC 7628 limits."""
     key = f"{_PREFIX}extensions"
-    found = {
+    extensions = {
         name.removeprefix(_EXTENSION): value
         for name, value in jaas.items()
         if name.startswith(_EXTENSION)
     }
     listed = unused.pop(key, "")
-    found |= dict(pair.strip().partition("=")[::2] for pair in listed.split(",") if pair.strip())
-    for name, value in found.items():
+    extensions |= dict(
+        pair.strip().partition("=")[::2] for pair in listed.split(",") if pair.strip()
+    )
+    for name, value in extensions.items():
         if name == "auth" or not re.fullmatch("[A-Za-z]+=[ -~]+", f"{name}={value}"):
             raise invalid(
                 key if listed else "sasl.jaas.config",
                 "has an invalid SASL extension; use letters for its name, and ASCII for its value",
             )
-    return tuple(found.items())
+    return tuple(extensions.items())

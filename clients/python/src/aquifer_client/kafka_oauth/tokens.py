@@ -17,7 +17,7 @@ from aquifer_client.kafka_oauth.login import OAuthLogin
 
 _TIMEOUT_S: Final = 10.0
 _RENEW_AT: Final = 0.7
-"""Share of the lifetime. librdkafka asks again at 0.8, and must then get a new token."""
+"""A token is renewed after this share of its lifetime. librdkafka asks again at 0.8, and must then get a new token."""
 
 _Request = Future[Token | AquiferError]
 
@@ -36,7 +36,7 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         self._deadline = 0.0
 
     async def token(self, timeout_s: float = _TIMEOUT_S) -> str:
-        """For aiokafka."""
+        """Returns a current token to aiokafka."""
         request, wait_s = self._renew(timeout_s)
         if not request.done():
             with suppress(TimeoutError):
@@ -50,7 +50,7 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
     def __call__(
         self, _config: object = None, timeout_s: float = _TIMEOUT_S
     ) -> tuple[str, float, str, dict[str, str]]:
-        """For librdkafka's `oauth_cb`. Blocks."""
+        """Returns a current token as librdkafka's `oauth_cb`. Blocks."""
         request, wait_s = self._renew(timeout_s)
         with suppress(TimeoutError):
             request.result(wait_s)
@@ -62,7 +62,7 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         self._token = None
 
     def _renew(self, timeout_s: float) -> tuple[_Request, float]:
-        """The request to wait for, and for how long."""
+        """Returns the request to wait for, and for how long. It starts a new request if the token is due for renewal."""
         with self._lock:
             token, now = self._token, time.time()
             left_s = token.expires_at - now if token else 0.0
@@ -101,5 +101,5 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
 
 @functools.lru_cache(maxsize=16)
 def token_source(login: OAuthLogin) -> TokenSource:
-    """All clients of a process that have the same login share its token."""
+    """Returns the source of a login's tokens, which all clients of the process with that login share."""
     return TokenSource(login)

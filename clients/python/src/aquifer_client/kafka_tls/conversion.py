@@ -27,15 +27,15 @@ def trusted_in_store(data: bytes, password: str) -> str:
     with _opening("truststore"):
         if data.startswith(jks.MAGIC):
             entries = jks.read_entries(data, password)
-            found = [
+            certificates = [
                 x509.load_der_x509_certificate(c) for entry in entries for c in entry.chain[:1]
             ]
         else:
             _, own, others = pkcs12.load_key_and_certificates(data, password.encode() or None)
-            found = [own, *others] if own else others
-    if not found:
+            certificates = [own, *others] if own else others
+    if not certificates:
         raise invalid(_TRUSTSTORE, "has no certificate; add the CA with keytool -importcert")
-    return _joined(found)
+    return _joined(certificates)
 
 
 def identity_in_store(data: bytes, password: str, key_password: str, seal: str) -> tuple[str, str]:
@@ -99,7 +99,7 @@ def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -
 
 
 def _refolded(text: str) -> bytes:
-    """Java joins continued lines, and its own parser needs no line breaks."""
+    """Restores the line breaks of PEM text. Java joins a property's continued lines, and its own parser needs no line breaks."""
     blocks = []
     for label, body in _BLOCK.findall(text):
         # Only the headers of a traditional encrypted key have a colon, and they need their lines.

@@ -18,12 +18,12 @@ _WEAKEST_1_3: Final = "TLS_AES_128_GCM_SHA256"
 _SUITES_1_3: Final = {_WEAKEST_1_3, "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 _OBSOLETE_SUITE: Final = re.compile("_3DES_|_RC4_|_ECDH_|_SCSV$")
 _UNUSABLE_SUITE: Final = "PSK-AES256-GCM-SHA384"
-"""Needs a pre-shared key. librdkafka has no minimum version, but as its only TLS 1.2 suite this leaves only TLS 1.3."""
+"""A suite that needs a pre-shared key. librdkafka has no minimum version, but offering only this TLS 1.2 suite forces TLS 1.3."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Handshake:
-    """`ciphers` is OpenSSL's list for TLS 1.2; empty for its default."""
+    """The settings of a client's TLS handshake. `ciphers` is OpenSSL's list for TLS 1.2, or empty for its default."""
 
     versions: frozenset[ssl.TLSVersion]
     ciphers: str
@@ -31,7 +31,7 @@ class Handshake:
 
     @classmethod
     def take(cls, unused: dict[str, str]) -> Self:
-        """Removes its properties from `unused`."""
+        """Reads the settings, and removes their properties from `unused`."""
         # In Java this only limits the newest version.
         if unused.pop("ssl.protocol", "").strip().upper() not in ("", "TLS", "SSL", *_VERSIONS):
             raise invalid("ssl.protocol", "must be TLSv1.2 or TLSv1.3")
@@ -52,7 +52,7 @@ class Handshake:
         )
 
     def apply_to(self, context: ssl.SSLContext) -> None:
-        """Makes the context offer only this."""
+        """Applies the versions, cipher suites and host name check to a context."""
         context.check_hostname = self.checks_name
         context.minimum_version = max(context.minimum_version, min(self.versions))
         if ssl.TLSVersion.TLSv1_3 not in self.versions:
@@ -64,10 +64,10 @@ class Handshake:
                 raise invalid(_SUITES, "has no known suite; check the names") from None
 
     def librdkafka(self) -> dict[str, str]:
-        """The same under librdkafka's names, except that it cannot turn TLS 1.3 off."""
+        """The settings as librdkafka's properties, which cannot turn TLS 1.3 off."""
         ciphers = self.ciphers if ssl.TLSVersion.TLSv1_2 in self.versions else _UNUSABLE_SUITE
-        found = {_IDENTIFICATION: "https" if self.checks_name else "none"}
-        return found | {_SUITES: ciphers} if ciphers else found
+        properties = {_IDENTIFICATION: "https" if self.checks_name else "none"}
+        return properties | {_SUITES: ciphers} if ciphers else properties
 
 
 def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
@@ -88,7 +88,7 @@ def _openssl_ciphers(suites: list[str]) -> str:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_ciphers("ALL:!aNULL")
     known = {cipher["name"] for cipher in context.get_ciphers()}
-    found = []
+    names = []
     for suite in suites:
         if suite in _SUITES_1_3 or _OBSOLETE_SUITE.search(suite):
             continue
@@ -96,5 +96,5 @@ def _openssl_ciphers(suites: list[str]) -> str:
         name = name.replace("AES_", "AES").replace("_", "-")
         if name not in known:
             raise invalid(_SUITES, f"has the unknown suite {quotable(suite)}; correct or remove it")
-        found.append(name)
-    return ":".join(found)
+        names.append(name)
+    return ":".join(names)

@@ -22,7 +22,7 @@ class Entry:
 
 
 def read_entries(data: bytes, password: str) -> list[Entry]:
-    """Like Java, verifies the checksum only if there is a password.
+    """Parses a JKS store. Like Java, it verifies the checksum only if there is a password.
 
     Raises:
         ValueError: the password is wrong, or the data is damaged.
@@ -58,7 +58,7 @@ def recover_key(protected_key: bytes, password: str) -> bytes:
     while len(mask) < len(masked):
         block = _digest(password, block)
         mask += block
-    key = bytes(one ^ other for one, other in zip(masked, mask, strict=False))
+    key = bytes(byte ^ pad for byte, pad in zip(masked, mask, strict=False))
     if _digest(password, key) != sealed[-_DIGEST_BYTES:]:
         raise ValueError("wrong checksum")
     return key

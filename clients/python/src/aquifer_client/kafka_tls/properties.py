@@ -4,7 +4,7 @@ from aquifer_core.errors import InvalidConfigurationError
 
 
 def take_choice(unused: dict[str, str], key: str, default: str, *others: str) -> str:
-    """One of the given upper-case values."""
+    """Removes a property and returns its value in upper case, which must be `default` or one of `others`."""
     value = unused.pop(key, default).strip().upper()
     if value not in (default, *others):
         raise invalid(key, f"must be {' or '.join(filter(None, (default, *others)))}")
@@ -12,7 +12,7 @@ def take_choice(unused: dict[str, str], key: str, default: str, *others: str) ->
 
 
 def take_list(unused: dict[str, str], key: str) -> list[str]:
-    """The items of a comma-separated list; none if it is missing."""
+    """Removes a comma-separated property and returns its items; none if it is missing."""
     return unused.pop(key, "").replace(",", " ").split()
 
 

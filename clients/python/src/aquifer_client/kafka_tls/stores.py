@@ -1,4 +1,4 @@
-"""Finds the trusted certificates and the client's own key. A file's content decides its format.
+"""Reads a trust store and a key store, for clients and for the broker's listeners. A file's content decides its format.
 
 PEM files are left to OpenSSL. `conversion` is imported on use, because `cryptography` would slow down every start.
 """
@@ -29,14 +29,14 @@ _MAX_STORE_BYTES: Final = 16 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trust:
-    """A PEM file or folder, or PEM text. With neither, the system's authorities are trusted."""
+    """The trusted CAs, as a PEM file or folder or as PEM text. With neither, the system's CAs are trusted."""
 
     location: str = ""
     pem: str = ""
 
     @classmethod
     def take(cls, unused: dict[str, str]) -> Self:
-        """Removes its properties from `unused`."""
+        """Reads the trust store, and removes its properties from `unused`."""
         location, text = unused.pop(TRUSTSTORE, ""), unused.pop(CERTIFICATES, "")
         password = unused.pop("ssl.truststore.password", "")
         if location and text:
@@ -53,7 +53,7 @@ class Trust:
         return cls(pem=conversion.trusted_in_store(store, password))
 
     def new_context(self) -> ssl.SSLContext:
-        """A client's context that trusts these."""
+        """Creates a client's context that trusts these CAs."""
         try:
             if self.location and Path(self.location).is_dir():
                 return ssl.create_default_context(capath=self.location)
@@ -64,7 +64,7 @@ class Trust:
             ) from error
 
     def librdkafka(self) -> dict[str, str]:
-        """The same under librdkafka's names."""
+        """The CAs as librdkafka's properties."""
         return _given({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
 
 
@@ -73,7 +73,7 @@ class Identity:
     """The client's certificate chain and key, as PEM files or as PEM text; all empty if it has none.
 
     Attributes:
-        password: of the key. A key in `key_pem` is encrypted with one that exists only in memory.
+        password: The key's password. A key in `key_pem` is encrypted with one that exists only in memory.
     """
 
     chain_file: str = ""
@@ -84,7 +84,7 @@ class Identity:
 
     @classmethod
     def take(cls, unused: dict[str, str]) -> Self:
-        """Removes its properties from `unused`."""
+        """Reads the key store, and removes its properties from `unused`."""
         location, key_file, chain, key, store_password, password = (
             unused.pop(name, "")
             for name in (
@@ -121,7 +121,7 @@ class Identity:
         return cls(chain_pem=chain, key_pem=key, password=seal)
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Makes the context present it."""
+        """Loads the certificate chain and key into a context."""
         try:
             if self.chain_file:
                 context.load_cert_chain(self.chain_file, self.key_file, self.password)
@@ -138,7 +138,7 @@ class Identity:
             ) from error
 
     def librdkafka(self) -> dict[str, str]:
-        """The same under librdkafka's names."""
+        """The certificate chain and key as librdkafka's properties."""
         return _given(
             {
                 "ssl.certificate.location": self.chain_file,

@@ -96,7 +96,7 @@ def ranges(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
 
 
 def simple(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
-    """For share groups: as `uniform`, but members left without a partition share one."""
+    """Assigns a share group like `uniform`, but members left without a partition share one."""
     assignment = uniform(subscriptions, previous)
     for members, partitions in _pools(subscriptions).items():
         pool = set(partitions)

@@ -31,8 +31,8 @@ class Entry:
     """A cached group, or the knowledge that none is stored. Usable only while `ready`.
 
     Attributes:
-        group: None also for a classic group, which its coordinator holds.
-        unconfirmed_version: That of a write whose outcome is unknown.
+        group: The consumer or share group. It is None for a classic group, which `GroupCoordinator` holds.
+        unconfirmed_version: The version of a write whose outcome is unknown.
         failed_saves: Counts the failed writes of a classic group.
     """
 
@@ -49,7 +49,7 @@ class Entry:
 
     @property
     def memory_bytes(self) -> int:
-        """An estimate; 0 without a group."""
+        """The estimated memory of the group, or 0 without one."""
         return 2 * empty_group_bytes(self.group_id) + self.group.memory_bytes if self.group else 0
 
     @property
@@ -189,9 +189,9 @@ class GroupCache:
     async def _put(self, entry: Entry, document: str) -> None:
         """Replaces the stored group; an empty document deletes it."""
         if entry.unconfirmed_version is not None:
-            found = await self._store.get(entry.group_id)
-            if found.version == entry.unconfirmed_version:
-                entry.version = found.version
+            current = await self._store.get(entry.group_id)
+            if current.version == entry.unconfirmed_version:
+                entry.version = current.version
         stored = StoredGroup(secrets.randbits(62) + 1 if document else 0, document)
         entry.unconfirmed_version = stored.version
         try:
@@ -203,7 +203,7 @@ class GroupCache:
         entry.version, entry.unconfirmed_version = stored.version, None
 
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:
-        """False if a broker has registered. The view now shows it, and the group may have stayed here."""
+        """Writes the group once. Returns False if a broker has registered meanwhile. The view then shows that broker, and the write may be retried."""
         self._check_cached(entry)
         coordination = self._coordinator.coordination(entry.group_id)
         try:

@@ -120,7 +120,7 @@ def _subscription(metadata: bytes, view: ClusterView) -> tuple[list[str], set[Pa
 
 
 def _read(schema: Any, data: bytes) -> Any:
-    """Later versions only append fields."""
+    """Parses the consumer protocol's metadata of any version. Later versions only append fields."""
     try:
         array_check(schema)(memoryview(data), len(_VERSION_0))
         return entity_reader(schema)(data, len(_VERSION_0))[0]

@@ -21,7 +21,7 @@ logger = structlog.get_logger(__name__)
 _FIELDS: Final = tuple(field.name for field in fields(Member))
 _DEFAULTS: Final = {name: getattr(Member(member_id=""), name) for name in _FIELDS[1:]}
 _PACKED_CLASSIC_FROM_BYTES: Final = 64 << 10
-# A broker that does not store classic groups takes the document for an empty consumer group. It deletes
+# A broker of release 0.2.0, which does not store classic groups, takes the document for an empty consumer group. It deletes
 # that before it accepts a classic member, so no generation that it has superseded can come back.
 _EMPTY_GROUP: Final = {"type": "consumer", "epoch": 0, "assignor": "", "inputs": "", "members": []}
 

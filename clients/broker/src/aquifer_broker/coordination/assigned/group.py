@@ -51,7 +51,7 @@ Reserve = Callable[[int], None]
 
 
 class HeartbeatGroup:
-    """Members converge on a target assignment, each at its own pace.
+    """A consumer or share group, whose members converge on a target assignment, each at its own pace.
 
     In a consumer group a partition is assigned only after its previous owner has released it. Share
     groups skip that step. Methods raise `GroupError` before they change anything.
@@ -136,7 +136,7 @@ class HeartbeatGroup:
         self._assign(settings, now_ms)
 
     def observe_matches(self, matches: Mapping[str, frozenset[str]]) -> None:
-        """Takes the topics that regexes match. The target stays as it is while a member's regex is missing."""
+        """Records the topics that each regex matches. The target stays as it is while a member's regex is missing."""
         if matches != self._matches:
             self._matches, self._is_outdated = matches, True
 
@@ -311,7 +311,7 @@ class HeartbeatGroup:
         return sum(MATCH_BYTES + PARTITION_BYTES * len(topic.partitions) for topic in topics)
 
     def _narrow_target(self, member: Member) -> None:
-        """An outdated target must not give a member topics that it has dropped or may not see."""
+        """Removes from a member's outdated target the topics that it has dropped or may not see."""
         if member.target and (not member.regex or member.regex in self._matches):
             topics = filter(None, map(self._topics.get, self._topics_of(member)))
             wanted = {topic.topic_id for topic in topics}
@@ -396,15 +396,15 @@ class HeartbeatGroup:
         subscriptions, digest = {}, hashlib.sha256(assignor.encode())
         self._subscribed = set()
         for member in sorted(self.members.values(), key=_stable_id):
-            if (found := resolved.get(key := _subscription(member))) is None:
+            if (inputs := resolved.get(key := _subscription(member))) is None:
                 names = sorted(filter(self._topics.__contains__, self._topics_of(member)))
                 self._subscribed.update(names)
                 topics = [self._topics[name] for name in names]
                 counts = {topic.topic_id: len(topic.partitions) for topic in topics}
                 text = repr([(topic_id.raw, count) for topic_id, count in counts.items()])
-                found = resolved[key] = counts, hashlib.sha256(text.encode()).digest()
-            subscriptions[member.member_id] = found[0]
-            digest.update(_stable_id(member).encode() + found[1])
+                inputs = resolved[key] = counts, hashlib.sha256(text.encode()).digest()
+            subscriptions[member.member_id] = inputs[0]
+            digest.update(_stable_id(member).encode() + inputs[1])
         self._subscribed_bytes = self._topics_bytes(self._subscribed) + MATCH_BYTES * sum(
             map(len, self._matches.values())
         )

@@ -30,7 +30,7 @@ class Pattern:
 
 
 class TopicPatterns:
-    """Groups share a pattern for as long as one of them holds it. It is matched against each topic once.
+    """Matches regexes against topic names, once for each topic. Groups share a pattern for as long as one of them holds it.
 
     Attributes:
         version: Changes when a topic is created, deleted or extended.
@@ -66,14 +66,16 @@ class TopicPatterns:
                 self._names = frozenset(self._view.topics)
             names, known = self._names, pattern.matches or frozenset()
             is_new = pattern.matches is None and not is_stored
-            found = await self._match(pattern.regex, names - (pattern.tested or set()), is_new)
-            if (matches := (known & names) | found) != pattern.matches:
+            new_matches = await self._match(
+                pattern.regex, names - (pattern.tested or set()), is_new
+            )
+            if (matches := (known & names) | new_matches) != pattern.matches:
                 pattern.matches = matches
             pattern.tested = names
 
     async def _match(self, regex: str, names: Iterable[str], is_new: bool) -> set[str]:
-        """One turn runs at a time. After a full one, others get the loop for as long."""
-        pending, found, used_s = list(names), set[str](), 0.0
+        """Returns the matching names. It works in short turns, one at a time, and after a full turn leaves the loop to others for as long."""
+        pending, matching, used_s = list(names), set[str](), 0.0
         while True:
             async with self._turn:
                 started_s = time.thread_time()
@@ -81,14 +83,14 @@ class TopicPatterns:
                     matches = (checked_regex if is_new else compiled_regex)(regex).fullmatch
                     while pending:
                         if matches(name := pending.pop()):
-                            found.add(name)
+                            matching.add(name)
                         if time.thread_time() - started_s > _TURN_S:
                             break
                 finally:
                     turn_s = time.thread_time() - started_s
                     await asyncio.sleep(turn_s if turn_s > _TURN_S else 0)
             if not pending:
-                return found
+                return matching
             used_s += turn_s
             if is_new:
                 check(REGEX_MATCHING, int(used_s * 1000), _INVALID)

@@ -47,7 +47,7 @@ _MEMBERS_PER_PAUSE_MS: Final = 50
 
 
 class GroupCoordinator:
-    """Classic groups by rendezvous hash, and their offsets. `UnifiedCoordinator` makes the groups durable."""
+    """Coordinates the classic groups that hash to this broker, and their offsets. `UnifiedCoordinator` makes the groups durable."""
 
     _is_durable = False
 
@@ -72,7 +72,7 @@ class GroupCoordinator:
         self._placement.on_moved(self._drop_moved)
 
     def registered_as(self, broker_epoch: int) -> None:
-        """Reset the groups after this broker obtained a new lease."""
+        """Resets the groups after this broker obtained a new lease."""
         self._placement.registered_as(broker_epoch)
 
     def on_moved(self, listener: Callable[[Moved], None]) -> None:
@@ -80,7 +80,7 @@ class GroupCoordinator:
         self._placement.on_moved(listener)
 
     def coordinator(self, group_id: str) -> BrokerInfo | None:
-        """The broker that coordinates a group; None: no live broker is known."""
+        """The broker that coordinates a group, or None if no live broker is known."""
         return self._placement.coordinator(group_id)
 
     def refusal(self, group_id: str) -> ErrorCode:
@@ -252,7 +252,7 @@ class GroupCoordinator:
                     return refused.kafka_error_code
 
     def note_offsets(self, group_id: str) -> None:
-        """Makes a group of an id under which offsets were stored without members."""
+        """Creates an empty group for an id under which offsets were stored without members."""
         if group_id not in self._groups and not self.refusal(group_id):
             group = self._groups[group_id] = self._new_group(group_id)
             self._arm(group)
@@ -323,7 +323,7 @@ class GroupCoordinator:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes offsets (None: all). Call inside `writing`, with the coordination captured before the decision.
+        """Deletes the offsets of some partitions, or of all for None. Call it inside `writing`, with the coordination taken before the decision.
 
         Raises:
             UnavailableError, TimeoutError: they could not be deleted, or brokers have registered meanwhile.

@@ -108,12 +108,12 @@ class Group:
             self._after_save.append((self.unsaved, then))
 
     def saved(self, record: GroupRecord, error: ErrorCode, now_ms: int) -> None:
-        """Takes the outcome of a write. A failure fails all that wait, and leaves `unsaved` for a retry."""
+        """Records the outcome of writing `record`. A failure fails all responses that wait, and leaves `unsaved` for a retry."""
         count = len(self._after_save)
         if error is ErrorCode.none and record is self.unsaved:
             self.unsaved = None
         elif error is ErrorCode.none:
-            # Those that wait for a newer record, or for one that it replaced, wait on.
+            # Only the callbacks up to this record's own are released. If it has none, all keep waiting.
             places = (n for n, (saved, _) in enumerate(self._after_save, 1) if saved is record)
             count = next(places, 0)
         done, self._after_save = self._after_save[:count], self._after_save[count:]
@@ -246,7 +246,7 @@ class Group:
     def _replace_static(
         self, member: Member, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply
     ) -> None:
-        """Fence the old incarnation of a restarted static member and keep its membership (KIP-345)."""
+        """Fences the old incarnation of a restarted static member, and keeps its membership (KIP-345)."""
         fenced = ErrorCode.fenced_instance_id
         member.answer_join(JoinResult(error=fenced, member_id=member.member_id))
         member.answer_sync(SyncResult(error=fenced))
@@ -272,7 +272,7 @@ class Group:
         self.checkpoint(now_ms, answer)
 
     def _keeps_assignment(self, member: Member, subscription: bytes) -> bool:
-        """Metadata holds state that a restart changes, so only the protocol and the topics count."""
+        """Whether a restarted static member needs no rebalance. A restart changes its metadata, so only the protocol and the topics count."""
         name = self.protocol_name
         if self.members.select_protocol(name) != name:
             return False
@@ -280,7 +280,7 @@ class Group:
         return not is_consumer or has_same_topics(subscription, member.metadata(name))
 
     def _returned_static(self, member: Member, request: JoinRequest) -> JoinResult:
-        """Keep the generation; a leader skips assignment if its version supports that (KIP-814)."""
+        """The JoinGroup response for a restarted static member, in the same generation. A leader skips assignment if it supports that (KIP-814)."""
         is_leader = member.member_id == self.members.leader_id
         result = self._current_generation(member)
         if not is_leader:
@@ -300,7 +300,7 @@ class Group:
         member.join_reply = reply
 
     def sync(self, request: SyncRequest, now_ms: int, reply: SyncReply) -> None:
-        """Handle SyncGroup; the leader's request carries all assignments."""
+        """Handles SyncGroup. The leader's request carries all assignments."""
         error = self._refuse_sync(request)
         if error is not ErrorCode.none:
             reply(SyncResult(error=error))
@@ -369,7 +369,7 @@ class Group:
         )
 
     def heartbeat(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
-        """Handle a heartbeat; the result indicates whether the member must rejoin."""
+        """Handles a heartbeat. The result indicates whether the member must rejoin."""
         error = self._check_member(identity, generation_id)
         if error is not ErrorCode.none:
             return error
@@ -451,7 +451,7 @@ class Group:
         self._complete_join_if_all_here(now_ms)
 
     def _complete_join_if_all_here(self, now_ms: int) -> None:
-        """A new group still waits out its initial delay, since more members are likely to join."""
+        """Ends the join phase once all members have joined. A new group still waits out its initial delay, since more are likely to join."""
         if self._initial_remaining_ms is None and self.members.all_joined:
             self._complete_join(now_ms)
 
@@ -465,7 +465,7 @@ class Group:
             self._complete_join(now_ms)
 
     def _complete_join(self, now_ms: int) -> None:
-        """End the join phase and remove dynamic members that have not joined."""
+        """Ends the join phase, and removes dynamic members that have not joined."""
         for member in self.members:
             if member.join_reply is None and member.group_instance_id is None:
                 self.members.remove(member)

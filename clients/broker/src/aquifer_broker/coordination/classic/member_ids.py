@@ -29,5 +29,5 @@ def is_later(member_id: str, other_id: str) -> bool:
 
 
 def _issued_ms(member_id: str) -> int | None:
-    found = _TIMED.fullmatch(member_id[-_UUID_LENGTH:])
-    return int(found[1] + found[2], 16) if found else None
+    match = _TIMED.fullmatch(member_id[-_UUID_LENGTH:])
+    return int(match[1] + match[2], 16) if match else None

@@ -55,11 +55,11 @@ class GroupMembers:
         return self._members[member_id]
 
     def static_id(self, group_instance_id: str | None) -> str | None:
-        """Member id of a static member; None: no such member."""
+        """The member id of a static member, or None if the instance id is unknown."""
         return self._static.get(group_instance_id) if group_instance_id is not None else None
 
     def check(self, identity: MemberIdentity) -> ErrorCode:
-        """Validate a member's identity (Kafka's `validateMember`)."""
+        """Validates a member's identity (Kafka's `validateMember`)."""
         known_id = self.static_id(identity.group_instance_id)
         if identity.group_instance_id is not None and known_id is None:
             return ErrorCode.unknown_member_id
@@ -91,7 +91,7 @@ class GroupMembers:
             self.leader_id = next(iter(self._members), None)
 
     def update(self, member: Member, request: JoinRequest) -> None:
-        """Takes what a member says about itself when it rejoins."""
+        """Updates a member's protocols, timeouts and client from its JoinGroup."""
         self._count(member, -1)
         member.protocols = request.protocols
         member.session_timeout_ms = request.session_timeout_ms
@@ -107,7 +107,7 @@ class GroupMembers:
                 self._supporters[name] = supporters
 
     def rename(self, member: Member, member_id: str) -> None:
-        """Give a returning static member its new id; a leader stays the leader."""
+        """Gives a returning static member its new id. A leader stays the leader."""
         del self._members[member.member_id]
         was_leader = self.leader_id == member.member_id
         member.member_id = member_id
@@ -132,7 +132,7 @@ class GroupMembers:
         return not self._awaited
 
     def elect_joined_leader(self) -> bool:
-        """Elect a joined member if the leader has not joined; False if none has."""
+        """Elects a joined member if the leader has not joined. Returns False if no member has joined."""
         leader = self._members.get(self.leader_id) if self.leader_id is not None else None
         if leader is not None and leader.join_reply is not None:
             return True

@@ -154,7 +154,7 @@ class Member:
     sync_reply: Callable[[SyncResult], None] | None = None
 
     def metadata(self, protocol_name: str | None) -> bytes:
-        """Its metadata for a protocol; empty when it does not support it."""
+        """The member's metadata for a protocol; empty if it does not support that protocol."""
         return next((data for name, data in self.protocols if name == protocol_name), b"")
 
     def answer_join(self, result: JoinResult) -> None:
@@ -171,5 +171,5 @@ class Member:
 
     @property
     def may_expire(self) -> bool:
-        """A member that waits for a response cannot send heartbeats; only a new one still expires."""
+        """Whether the session can time out. A member that waits for a response cannot send heartbeats, so it expires only if it is new."""
         return self.is_new or (self.join_reply is None and self.sync_reply is None)

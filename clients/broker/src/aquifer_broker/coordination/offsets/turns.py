@@ -33,7 +33,7 @@ class OffsetWriteLocks:
     async def of(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None
     ) -> AsyncIterator[None]:
-        """Waits for earlier writers of the same partitions; None: all of the group.
+        """Locks the offsets of some partitions, or of the whole group for None, once earlier writers of those have finished.
 
         Raises:
             TimeoutError: they took longer than a call may take.

@@ -94,7 +94,7 @@ def _admit(
     stored: Coordinates | None,
     origin: AppendOrigin,
 ) -> AppendInfo | None:
-    """A leader's checks. Returns the earlier result if the append is a repetition."""
+    """Runs a leader's producer and WAL checks. If the batch is a duplicate, returns the result of its first append."""
     if origin is not AppendOrigin.CLIENT:
         stored = None
     if stored is not None and (earlier := find_commit(state, stored)) is not None:
@@ -146,7 +146,7 @@ def _segment_for(
 
 
 def _change_kind(state: LogState, resources: LogResources, offset: int, now_ms: int) -> LogSegment:
-    """Switches between inline records and placeholders. Control batches fit either kind."""
+    """Returns a segment for the other kind of data batch, inline records or placeholders. Control batches fit either kind."""
     segments = state.segments
     if segments.active in segments.diskless:
         return roll_log(state, resources, offset)
@@ -183,7 +183,7 @@ def _summarize(
     appended: AppendedBatch,
     stored: Coordinates | None,
 ) -> None:
-    """`batch` lacks what a leader sets in its header."""
+    """Adds a written batch to the segment's summary. `batch` lacks the offsets, leader epoch and append time that a leader sets."""
     if stored is None:
         position = summary.logical_bytes - summary.extra_bytes
         written = summary.segment.log_file.read_now(position, appended.size_bytes)

@@ -60,12 +60,12 @@ from aquifer_broker.log.errors import (
 _NO_TIMESTAMP: Final = -1
 _ZSTD: Final = int(CompressionCodec.ZSTD)
 _LOG_APPEND_TIME: Final = TimestampType.LOG_APPEND_TIME
-# By `compression.type`. With `producer`, a batch keeps its own.
+# The codec for each `compression.type`. With `producer`, a batch keeps its own codec.
 _TARGET_CODECS: Final[dict[str, int]] = {
     codec.name.lower() if codec else "uncompressed": codec for codec in CompressionCodec
 }
 _MAX_RECORD_ERRORS: Final = 1000
-# Input that keeps rebuilding their code tables is slow to decompress, however little it yields.
+# With these codecs, input that keeps rebuilding the code tables is slow to decompress, however little it yields.
 _ENTROPY_CODECS: Final = (CompressionCodec.GZIP, CompressionCodec.ZSTD)
 _INLINE_ENTROPY_BYTES: Final = 256 << 10
 _FAST_LEVELS: Final = {
@@ -155,7 +155,7 @@ def _only_batch(records: Buffer) -> RecordBatch:
 
 
 def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:  # noqa: C901
-    """One function, because it runs for every batch. Only a failed check calls another, for its error."""
+    """Checks the header and CRC of a request's only batch. It runs for every batch, so it calls a helper only to raise that helper's error."""
     batch = _only_batch(records)
     offset, length, _, _, crc, attributes, delta, _, _, producer_id, epoch, sequence, count = (
         batch.header
@@ -259,7 +259,7 @@ def _compressed(meter: LaneMeter, codec: CompressionCodec, data: bytes, config: 
 
 
 def _allowed_timestamps(config: LogConfig, now_ms: int) -> tuple[int, int]:
-    """The first and the last."""
+    """The earliest and the latest record timestamp that the topic accepts now."""
     if config.message_timestamp_type is _LOG_APPEND_TIME:
         return -LONG_MAX - 1, LONG_MAX
     return (

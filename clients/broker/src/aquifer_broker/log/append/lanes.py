@@ -34,13 +34,13 @@ class LaneOverrunError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Lane:
-    """The most that a batch may cost in one place.
+    """A place where batches are validated, with the maximum cost of a batch there.
 
     Attributes:
-        size_bytes: Of the decompressed records.
-        compress_bytes: What may be compressed, at a fast level.
-        threads: None for the event loop. Separate from the disk threads; their number bounds the memory of decompressed batches.
-        threads_per_client: How many of them one user at one address may occupy or wait for.
+        size_bytes: Maximum size of the decompressed records.
+        compress_bytes: Maximum bytes to compress at a fast level.
+        threads: The lane's own pool, whose size bounds the memory of decompressed batches. None means the event loop.
+        threads_per_client: How many of its threads one user at one address may occupy or wait for.
     """
 
     size_bytes: int
@@ -80,7 +80,7 @@ LARGE: Final = Lane(
     blocks=BLOCKS_PER_BATCH.most,
     threads=ThreadPoolExecutor(2, thread_name_prefix="validate-large"),
 )
-"""Takes every batch within the limits."""
+"""The last lane, which takes every valid batch."""
 
 
 def check_limit(bound: Bound, amount: int, kind: type[InvalidRequestError]) -> None:
@@ -90,7 +90,7 @@ def check_limit(bound: Bound, amount: int, kind: type[InvalidRequestError]) -> N
 
 
 class LaneMeter(WorkMeter):
-    """Holds one attempt to the limits of a batch and of its lane, and measures it.
+    """Measures one attempt to validate a batch, and enforces the limits of the batch and of its lane.
 
     In a thread it releases the GIL often. The event loop would otherwise wait 5 ms for it after each system call.
     """

@@ -15,11 +15,11 @@ _T = TypeVar("_T")
 _TURN_S: Final = 0.01
 
 _shares: Final[WeakValueDictionary[Hashable, asyncio.Semaphore]] = WeakValueDictionary()
-"""By event loop, lane and client, while the client has work in the lane."""
+"""Limits a client's threads in a lane. An entry is keyed by event loop, lane and client, and lasts while the client has work there."""
 
 
 class RequestBudgetError(InvalidRequestError):
-    """A batch was not looked at, because of those before it (REQUEST_TIMED_OUT, which every client retries)."""
+    """A batch was not validated, because earlier ones used up the request's budget (REQUEST_TIMED_OUT, which every client retries)."""
 
     kafka_error_code: ClassVar[int] = 7
 
@@ -30,14 +30,14 @@ class RequestWork:
     __slots__ = ("_client", "_cpu_s", "_decompressed_bytes", "_turn_ends_s")
 
     def __init__(self, client: Hashable = None) -> None:
-        """Requests with an equal `client` share its part of the threads."""
+        """`client` identifies the sender. All requests of one sender share its limit of threads in each lane."""
         self._client = client
         self._cpu_s = 0.0
         self._decompressed_bytes = 0
         self._turn_ends_s = time.perf_counter() + _TURN_S
 
     def has_had_its_turn(self) -> bool:
-        """Whether `let_others_run` is due."""
+        """Whether the request has used up its time on the event loop, and should call `let_others_run`."""
         return time.perf_counter() > self._turn_ends_s
 
     async def let_others_run(self) -> None:

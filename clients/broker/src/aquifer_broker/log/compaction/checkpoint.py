@@ -23,12 +23,16 @@ class CleanerCheckpoint(NamedTuple):
         """Reads the file, and resets it if it is damaged or ahead of the log. Blocks."""
         try:
             [(_, fields)] = parse_checkpoint((directory / _NAME).read_bytes(), _NAME, 2)
-            found = cls(*map(int, fields))
+            checkpoint = cls(*map(int, fields))
         except FileNotFoundError:
             return cls()
         except (CorruptIndexError, ValueError):
             return cls().save(directory)
-        return found if found.first_dirty_offset <= active_base_offset else cls().save(directory)
+        return (
+            checkpoint
+            if checkpoint.first_dirty_offset <= active_base_offset
+            else cls().save(directory)
+        )
 
     @staticmethod
     def exists(directory: Path) -> bool:

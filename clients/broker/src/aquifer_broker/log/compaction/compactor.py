@@ -117,7 +117,7 @@ class LogCompactor:
         return bool(segments)
 
     def _enabled(self) -> bool:
-        """A conversion needs the log to stay as it was when it was compared with the store."""
+        """Whether the log may be compacted. During a conversion it must stay as it was when it was compared with remote storage."""
         config = self._state.config
         return (
             config.compact
@@ -233,7 +233,7 @@ class LogCompactor:
         )
 
     def _groups(self, segments: Sequence[LogSegment]) -> list[list[LogSegment]]:
-        """Runs of segments that together fit in one."""
+        """Splits the segments into consecutive groups that each fit in one segment."""
         groups: list[list[LogSegment]] = []
         for segment in segments:
             group = groups[-1] if groups else []

@@ -24,7 +24,7 @@ class AdmittedDirs:
     """The state of the log dirs at start-up.
 
     Attributes:
-        dirs: Those that were opened; one that is refused is offline.
+        dirs: The dirs that were opened. A refused dir is among them, but offline.
         missing: Descriptions of the unreadable dirs that were not declared lost.
         given_up: Directory ids that were declared lost.
     """
@@ -41,7 +41,7 @@ def admit_log_dirs(
 
     Args:
         paths: `log.dirs`.
-        open_dir: Opens one, locked.
+        open_dir: Opens and locks a dir.
         lost: Directory ids that the operator declared lost.
 
     Raises:

@@ -63,7 +63,7 @@ class DirCheckpoints:
     """
 
     def __init__(self, path: Path) -> None:
-        """Does no I/O; see `read`."""
+        """Starts empty, without I/O. `read` loads the files."""
         self._path = path
         self._offsets: dict[str, dict[_Key, int]] = {name: {} for name in _OFFSETS}
         # Partitions that the files may still list.
@@ -96,7 +96,7 @@ class DirCheckpoints:
         )
 
     def forget(self, key: _Key) -> None:
-        """Drop a partition, so that a later one of the same name starts clean."""
+        """Drops a partition, so that a later one of the same name starts clean."""
         for offsets in self._offsets.values():
             offsets.pop(key, None)
         self._forgotten.add(key)
@@ -109,7 +109,7 @@ class DirCheckpoints:
                 self._offsets[name][key] = offset(log)
 
     def save(self) -> None:
-        """Replace the files one by one, each with the latest state. Blocks.
+        """Replaces the files one by one, each with the latest state. Blocks.
 
         Raises:
             OSError: The disk failed.

@@ -31,13 +31,13 @@ class ConflictingLogs:
 
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
         """The conflicting partitions that have a directory in a log dir."""
-        for key, found in self._found.items():
-            if any(candidate.log_dir is log_dir for candidate in found):
+        for key, candidates in self._found.items():
+            if any(candidate.log_dir is log_dir for candidate in candidates):
                 yield key
 
-    def sort_out(self, key: _Key, found: Iterable[FoundLog]) -> FoundLog | None:
+    def sort_out(self, key: _Key, candidates: Iterable[FoundLog]) -> FoundLog | None:
         """Sets aside the leftovers of a move; returns the log if it is then unambiguous. Blocks."""
-        rivals = list(found)
+        rivals = list(candidates)
         while (copies := copies_of_one_move(rivals)) is not None:
             kept, other = copies
             logger.warning("moved_log_put_aside", path=str(other.path), kept=str(kept.path))
@@ -75,15 +75,15 @@ class ConflictingLogs:
         return kept
 
     def disown(self, key: _Key, keep: FoundLog | None = None) -> None:
-        """Puts directories of a partition aside, under names ending in `-stray`. Idempotent. Blocks."""
+        """Renames a partition's candidate directories, except `keep`, to `*-stray`. Idempotent. Blocks."""
         for candidate in self._found.pop(key, []):
             if candidate is not keep:
                 logger.warning("duplicate_log_put_aside", path=str(candidate.path))
                 _put_aside(key, candidate)
 
 
-def _put_aside(key: _Key, found: FoundLog) -> None:
-    found.log_dir.checkpoints.forget(key)
+def _put_aside(key: _Key, candidate: FoundLog) -> None:
+    candidate.log_dir.checkpoints.forget(key)
     # If the dir has failed meanwhile, the directory is found again at the next start.
-    with suppress(LogStorageError), found.log_dir.guard:
-        found.log_dir.put_aside(found.path, STRAY_SUFFIX)
+    with suppress(LogStorageError), candidate.log_dir.guard:
+        candidate.log_dir.put_aside(candidate.path, STRAY_SUFFIX)

@@ -17,8 +17,8 @@ class FoundLog:
     """A candidate directory for a partition's log.
 
     Attributes:
-        topic_id: None: it cannot be read.
-        moved_from: Directory id of the log dir that the log has left; None: it was never moved.
+        topic_id: The id in `partition.metadata`, or None if it cannot be read.
+        moved_from: Directory id of the log dir that the log has left, or None if it was never moved.
         moving_to: Id of the log dir in which the log may have continued, or None.
         reach: Name and size of the last segment file.
     """
@@ -32,7 +32,7 @@ class FoundLog:
 
     @classmethod
     def read(cls, log_dir: LogDir, path: Path) -> "FoundLog":
-        """Inspect a directory; a disk failure leaves its state unknown. Blocks."""
+        """Inspects a directory. After a disk failure, its state is unknown. Blocks."""
         try:
             with log_dir.guard:
                 segments = sorted(file for file in path.iterdir() if file.suffix == LOG_SUFFIX)
@@ -55,13 +55,13 @@ class FoundLog:
             )
 
 
-def copies_of_one_move(found: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
-    """Of two copies left by a crash during a move, the one to keep and the one to set aside; otherwise None.
+def copies_of_one_move(logs: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
+    """Finds two copies that a crash during a move has left, and returns the one to keep and the one to set aside, or else None.
 
     The log continues in the new directory only after a complete copy, and in the old one only after a failed
     move, so the longer copy is authoritative.
     """
-    candidates = list(found)
+    candidates = list(logs)
     for new in candidates:
         for old in candidates:
             if old is not new and old.log_dir.id == new.moved_from and old.topic_id == new.topic_id:

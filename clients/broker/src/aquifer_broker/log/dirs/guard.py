@@ -35,11 +35,7 @@ class StorageGuard:
         return self.error is None
 
     def check(self) -> None:
-        """Raises if the dir is offline.
-
-        Raises:
-            LogStorageError: The dir is offline.
-        """
+        """Raises `LogStorageError` if the dir is offline."""
         if self.error is not None:
             raise self._refusal()
 
@@ -94,7 +90,7 @@ class LogGuard:
         self.retired = False
 
     def move_to(self, dir_guard: StorageGuard) -> None:
-        """Switch to another log dir."""
+        """Switches to the guard of another log dir."""
         self._dir_guard = dir_guard
 
     @property
@@ -103,12 +99,7 @@ class LogGuard:
         return not self.retired and self._dir_guard.online
 
     def check(self) -> None:
-        """Raises if the log is deleted or its dir is offline.
-
-        Raises:
-            NotLeaderError: The log was deleted.
-            LogStorageError: The dir is offline.
-        """
+        """Raises `NotLeaderError` if the log was deleted, and `LogStorageError` if its dir is offline."""
         if self.retired:
             raise self._gone()
         self._dir_guard.check()

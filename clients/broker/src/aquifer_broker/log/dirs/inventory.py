@@ -41,17 +41,17 @@ class Inventory:
 
 def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
     """Lists the logs. Unreadable files are skipped; `LogManager` reports them. Blocks."""
-    found = Inventory()
+    inventory = Inventory()
     strays: dict[Path, LocalLog] = {}
     for log_dir in log_dirs:
         meta = _read(log_dir / files.META_PROPERTIES_NAME, parse_meta_properties)
-        if meta is not None and not found.cluster_id:
-            found.cluster_id = meta.cluster_id or ""
+        if meta is not None and not inventory.cluster_id:
+            inventory.cluster_id = meta.cluster_id or ""
         starts = _read(log_dir / files.LOG_START_OFFSET_CHECKPOINT_NAME, parse_offsets) or {}
         for path in _children(log_dir):
             if key := files.parse_partition_directory(path.name):
                 if log := _describe(path, key, starts.get(key, 0)):
-                    found.logs[path] = log
+                    inventory.logs[path] = log
             elif (key := _stray_partition(path.name)) and (log := _describe(path, key, 0)):
                 strays[path] = log
     by_age = sorted(
@@ -63,8 +63,8 @@ def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
         ),
     )
     newest = {(strays[path].topic_id, strays[path].partition): path for path in by_age}
-    found.strays = {path: strays[path] for path in newest.values() if strays[path].topic_id}
-    return found
+    inventory.strays = {path: strays[path] for path in newest.values() if strays[path].topic_id}
+    return inventory
 
 
 def _stray_partition(name: str) -> tuple[str, int] | None:
@@ -101,7 +101,7 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
 
 
 def _has_placeholders(segment: Path) -> bool:
-    """A segment's first data batch decides, because placeholders and inline records are never mixed."""
+    """Whether a segment file holds placeholders. Its first data batch decides, because they are never mixed with inline records."""
     with suppress(OSError, CorruptRecordError), segment.open("rb", buffering=0) as file:
         position = 0
         while batches := list(iter_batches(os.pread(file.fileno(), _WINDOW_BYTES, position))):

@@ -40,7 +40,7 @@ class LogCopy:
     def __init__(
         self, state: LogState, guard: LogGuard, target: Path, source_id: KafkaUuid
     ) -> None:
-        """The guard is the source log's and handles failures of the source dir."""
+        """`guard` belongs to the source log, and handles failures of the source dir."""
         self._state = state
         self._guard = guard
         self._source_id = source_id
@@ -89,7 +89,7 @@ class LogCopy:
                 return end - first
 
     def _copied_bytes(self, segment: LogSegment) -> int:
-        """Zero after a truncation: a follower may have refilled the segment with other records."""
+        """The bytes of a segment that are copied. A truncation resets this to 0, because a follower may have refilled the segment."""
         source, truncations, size = self._copied.get(segment.base_offset, (None, 0, 0))
         return size if source is segment and truncations == segment.log_file.truncations else 0
 

@@ -46,7 +46,7 @@ MAX_NAME_BYTES: Final = 255
 
 
 class LogDir:
-    """A log dir, locked against other processes while open.
+    """A log dir, locked against other processes while open. Methods that block raise `OSError` if the disk fails, unless they say otherwise.
 
     Attributes:
         id: Directory id from `meta.properties`; zero if the dir is unused or not the expected one.
@@ -64,7 +64,7 @@ class LogDir:
         cluster_id: str,
         on_offline: Callable[[StorageGuard], None],
     ) -> None:
-        """Opens or creates the dir; `identify` is for one without an id. Blocks.
+        """Opens or creates the dir. A new dir has no id until `identify` is called. Blocks.
 
         Raises:
             InvalidConfigurationError: It belongs to another broker or cluster, or another process uses it.
@@ -96,34 +96,26 @@ class LogDir:
             raise
 
     def identify(self) -> None:
-        """Assigns a directory id if the dir has none. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Gives the dir a new directory id. Blocks."""
         new_id = KafkaUuid.random()
         owner = replace(self._owner, directory_id=new_id)
         write_atomically(self.path / META_PROPERTIES_NAME, format_meta_properties(owner))
         self.id = new_id
 
     def remember(self, known: KnownDirs) -> None:
-        """Records the broker's log dirs, so that a later start can detect a missing one. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Records the broker's log dirs, so that a later start can detect a missing one. Blocks."""
         if known != self.known:
             write_atomically(self.path / KNOWN_DIRS_NAME, known.format())
             self.known = known
 
     def partitions(self) -> dict[tuple[str, int], Path]:
         """Directories of live partitions. Blocks."""
-        found = {}
+        directories = {}
         for path in self.path.iterdir():
             key = parse_partition_directory(path.name)
             if key is not None and path.is_dir():
-                found[key] = path
-        return found
+                directories[key] = path
+        return directories
 
     def leftovers(self) -> list[Path]:
         """Directories of deleted partitions and of unfinished moves. Blocks."""
@@ -139,11 +131,7 @@ class LogDir:
         return os.path.exists(self.path / META_PROPERTIES_NAME.upper())
 
     def create_partition(self, topic: str, partition: int, topic_id: KafkaUuid) -> Path:
-        """Creates the directory of a new partition. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Creates the directory of a new partition. Blocks."""
         self.checkpoints.save_forgotten((topic, partition))
         path = self.path / partition_directory(topic, partition)
         path.mkdir(exist_ok=True)
@@ -160,11 +148,7 @@ class LogDir:
         return new
 
     def make_future(self, name: str) -> Path:
-        """An empty directory for a log that is being moved here. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Creates an empty directory for a log that is being moved here. Blocks."""
         path = self.path / unique_name(name, FUTURE_SUFFIX)
         path.mkdir()
         return path
@@ -174,11 +158,7 @@ class LogDir:
         shutil.rmtree(path, ignore_errors=True)
 
     def install_future(self, future: Path, final: Path) -> None:
-        """Writes the checkpoints, including the moved log, then renames its directory into place. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Writes the checkpoints, including the moved log, then renames its directory into place. Blocks."""
         self.checkpoints.save()
         future.rename(final)
         fsync_directory(self.path)
@@ -199,12 +179,12 @@ class LogDir:
             logger.warning("moved_log_not_withdrawn", path=str(final), error=str(error))
 
     def mark_clean(self, broker_epoch: int) -> None:
-        """Record a clean shutdown. Blocks."""
+        """Records a clean shutdown. Blocks."""
         content = json.dumps({"version": 0, "brokerEpoch": broker_epoch}, separators=(",", ":"))
         write_atomically(self.path / CLEAN_SHUTDOWN_NAME, content.encode())
 
     def close(self) -> None:
-        """Unlock the dir; idempotent."""
+        """Unlocks the dir. Idempotent."""
         lock, self._lock = self._lock, -1
         if lock >= 0:
             os.close(lock)

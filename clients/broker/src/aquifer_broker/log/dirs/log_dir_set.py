@@ -69,15 +69,15 @@ class LogDirSet:
         admitted = admit_log_dirs(self._paths, self._open_dir, self._lost)
         self._dirs, self._missing = list(admitted.dirs), admitted.missing
         self._given_up = admitted.given_up
-        found: defaultdict[_Key, list[tuple[LogDir, Path]]] = defaultdict(list)
+        locations: defaultdict[_Key, list[tuple[LogDir, Path]]] = defaultdict(list)
         for log_dir in self.online:
             try:
                 with log_dir.guard:
                     for key, path in self._scan_dir(log_dir):
-                        found[key].append((log_dir, path))
+                        locations[key].append((log_dir, path))
             except LogStorageError:
                 self._missing = [*self._missing, str(log_dir.path)]
-        for key, places in found.items():
+        for key, places in locations.items():
             self._adopt(key, places)
         if not self.online:
             for opened in self._dirs:
@@ -129,11 +129,7 @@ class LogDirSet:
         return self._dir_by_partition[key]
 
     def check_online(self, key: _Key) -> None:
-        """Checks that a partition's directory is known and online.
-
-        Raises:
-            LogStorageError: It is unknown or offline.
-        """
+        """Raises `LogStorageError` if a partition's log dir is offline, or if the partition was refused a directory."""
         if (log_dir := self._dir_by_partition.get(key)) is not None:
             log_dir.guard.check()
         elif key in self._refused:
@@ -147,15 +143,15 @@ class LogDirSet:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         try:
-            found = self._rivals.settle(topic_id_partition)
+            kept = self._rivals.settle(topic_id_partition)
         except LogStorageError as error:
             self._refuse(key, error.message)
-        if found is not None:
-            self._set_dir(key, found.log_dir)
-            self._topic_ids[key] = found.topic_id
+        if kept is not None:
+            self._set_dir(key, kept.log_dir)
+            self._topic_ids[key] = kept.topic_id
 
     def disown(self, key: _Key) -> None:
-        """Puts directories of a partition that several dirs have aside, under names ending in `-stray`. Idempotent. Blocks."""
+        """Renames all directories of an unsettled partition to `*-stray`. Idempotent. Blocks."""
         self._rivals.disown(key)
 
     def choose(
@@ -164,11 +160,11 @@ class LogDirSet:
         """The dir that holds a partition, else the requested one, else the one with the fewest partitions.
 
         Args:
-            wanted: Where to put it when no dir has it.
-            is_new: It has certainly never been on this broker.
+            wanted: The dir for a partition that no dir has yet.
+            is_new: The partition has certainly never been on this broker.
 
         Raises:
-            LogStorageError: It is offline, or all are; or it may be in an unreadable dir; or
+            LogStorageError: The chosen dir is offline, or all are; or the log may be in an unreadable dir; or
                 another partition has its directory name.
             InvalidConfigurationError: The requested dir is not in `log.dirs`.
         """
@@ -275,8 +271,8 @@ class LogDirSet:
     ) -> None:
         here = [log for log in logs if log.directory.parent == log_dir.path]
         opened = {(log.topic_id_partition.topic, log.topic_id_partition.partition) for log in here}
-        found = {key for key, holder in self._dir_by_partition.items() if holder is log_dir}
-        unopened = found.union(self._rivals.in_dir(log_dir)) - opened
+        stored = {key for key, holder in self._dir_by_partition.items() if holder is log_dir}
+        unopened = stored.union(self._rivals.in_dir(log_dir)) - opened
         with log_dir.guard:
             log_dir.checkpoints.take(here)
             log_dir.checkpoints.save()
@@ -323,14 +319,14 @@ class LogDirSet:
             self._set_dir(key, places[0][0])
             return
         del self._topic_ids[key]
-        found = self._rivals.sort_out(
+        kept = self._rivals.sort_out(
             key, [FoundLog.read(log_dir, path) for log_dir, path in places]
         )
-        if found is not None:
-            self._set_dir(key, found.log_dir)
-            self._topic_ids[key] = found.topic_id
+        if kept is not None:
+            self._set_dir(key, kept.log_dir)
+            self._topic_ids[key] = kept.topic_id
 
-    def _may_be_behind(self, found: FoundLog) -> bool:
+    def _may_be_behind(self, candidate: FoundLog) -> bool:
         """Whether the log may have continued in an offline dir."""
         there = {log_dir.id for log_dir in self.online} | self._given_up
-        return bool(self._missing) and found.moving_to not in there | {None}
+        return bool(self._missing) and candidate.moving_to not in there | {None}

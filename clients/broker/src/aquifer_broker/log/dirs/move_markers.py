@@ -1,4 +1,4 @@
-"""Marker files that make a move between log dirs recoverable after a crash or disk loss."""
+"""Marker files that make a move between log dirs recoverable after a crash or disk loss. All functions block, and raise `OSError` if the disk fails."""
 
 from pathlib import Path
 from typing import Final
@@ -19,35 +19,23 @@ MOVING_TO_NAME: Final = "moving-to"
 
 
 def write_marker(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
-    """Writes a marker durably. Blocks.
-
-    Raises:
-        OSError: The disk failed.
-    """
+    """Writes a marker durably."""
     write_atomically(directory / name, str(log_dir_id).encode())
 
 
 def has_marker(directory: Path, name: str) -> bool:
-    """Whether a marker exists. Blocks."""
+    """Whether a marker exists."""
     return (directory / name).exists()
 
 
 def remove_marker(directory: Path, name: str) -> None:
-    """Removes a marker durably. Idempotent. Blocks.
-
-    Raises:
-        OSError: The disk failed.
-    """
+    """Removes a marker durably. Idempotent."""
     (directory / name).unlink(missing_ok=True)
     fsync_directory(directory)
 
 
 def read_marker(directory: Path, name: str) -> KafkaUuid | None:
-    """The directory id in a marker; zero if unreadable, None if missing. Blocks.
-
-    Raises:
-        OSError: The disk failed.
-    """
+    """The directory id in a marker: the zero id if it is unreadable, and None if it is missing."""
     path = directory / name
     try:
         return KafkaUuid.parse(path.read_bytes().decode(errors="replace"))

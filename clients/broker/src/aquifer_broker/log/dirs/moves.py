@@ -20,7 +20,7 @@ from aquifer_broker.log.segments.open_files import needs_free_file
 
 logger = structlog.get_logger(__name__)
 
-# Below this the rest is copied while appends wait.
+# Once a round copies less than this, the rest is copied while appends wait.
 _SMALL_REST_BYTES: Final = 8 << 20
 _ROUNDS: Final = 20
 
@@ -43,7 +43,7 @@ class _Move:
 
 
 class LogMoves:
-    """Moves in progress, at most one a log."""
+    """The moves in progress, at most one for each log."""
 
     def __init__(
         self,

@@ -64,14 +64,14 @@ def _emptied(parent: Path) -> Iterator[Path]:
 
 @contextmanager
 def _temporary() -> Iterator[Path]:
-    """Also deletes the directories of killed brokers."""
+    """Creates a temporary directory, after deleting those that killed brokers left."""
     pattern = f"{_TEMPORARY_PREFIX}*/{SCRATCH_NAME}/{META_PROPERTIES_NAME}"
     # That file is written under the lock, so a directory that is only being made does not match.
-    for found in Path(tempfile.gettempdir()).glob(pattern):
-        with suppress(OSError), _locked(found.parent):
-            owner = found.parent.parent
+    for meta_file in Path(tempfile.gettempdir()).glob(pattern):
+        with suppress(OSError), _locked(meta_file.parent):
+            owner = meta_file.parent.parent
             if not owner.is_symlink() and owner.stat().st_uid == os.getuid():
-                shutil.rmtree(found.parent)
+                shutil.rmtree(meta_file.parent)
                 owner.rmdir()
     with tempfile.TemporaryDirectory(prefix=_TEMPORARY_PREFIX, ignore_cleanup_errors=True) as name:
         yield Path(name)

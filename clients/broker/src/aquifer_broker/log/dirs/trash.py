@@ -1,6 +1,6 @@
 """Keeps the logs of deleted topics while those can be restored.
 
-Such a log is a `*-stray` directory with a note in it. Kafka and earlier releases leave strays alone, and a recovery can adopt them. The note
+Such a log is a `*-stray` directory with a note in it. Kafka and releases up to 0.4.0 leave strays alone, and a recovery can adopt them. The note
 is written before the directory leaves its place and removed after it has returned, so that a crash leaves no stray without one.
 """
 
@@ -71,7 +71,7 @@ class LogTrash:
         return {partition.topic_id for partition in tuple(self._logs)}
 
     def of_topics(self, topic_ids: Collection[KafkaUuid]) -> list[TrashedLog]:
-        """Returns their logs."""
+        """Returns the trashed logs of these topics."""
         return [log for key, log in tuple(self._logs.items()) if key.topic_id in topic_ids]
 
     def has(self, topic_id_partition: TopicIdPartition) -> bool:
@@ -79,14 +79,14 @@ class LogTrash:
         return topic_id_partition in self._logs
 
     def load(self, log_dirs: Iterable[LogDir]) -> None:
-        """Finds what earlier processes have left. Blocks."""
-        found: list[tuple[float, TrashedLog]] = []
+        """Finds the trashed logs that earlier processes have left. Blocks."""
+        dated_logs: list[tuple[float, TrashedLog]] = []
         for log_dir in log_dirs:
             with suppress(LogStorageError), log_dir.guard:
-                found += filter(
+                dated_logs += filter(
                     None, (_read(log_dir, path) for path in log_dir.path.glob(f"*{STRAY_SUFFIX}"))
                 )
-        for _, log in sorted(found, key=lambda pair: pair[0]):
+        for _, log in sorted(dated_logs, key=lambda pair: pair[0]):
             self._logs[log.topic_id_partition] = log
 
     def add(self, log: TrashedLog) -> None:
@@ -94,7 +94,7 @@ class LogTrash:
         self._logs[log.topic_id_partition] = log
 
     def prove(self, topic_ids: Collection[KafkaUuid]) -> None:
-        """Notes that these topics are in the cluster's trash. Blocks."""
+        """Marks the logs of these topics as proven, because the topics are in the cluster's trash. Blocks."""
         for log in self.of_topics(topic_ids):
             if not log.is_proven:
                 write_note(log.directory, log.topic_id_partition, log.log_start_offset)
@@ -109,7 +109,7 @@ class LogTrash:
                     (log.directory / NOTE_NAME).unlink(missing_ok=True)
 
     def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
-        """Renames a log into place, and returns its log dir; None if there is none. Its note goes when it is opened. Blocks.
+        """Renames a trashed log into place and returns its log dir, or None if there is none. Its note is removed when the log is opened. Blocks.
 
         Raises:
             LogStorageError: The disk failed.
@@ -160,7 +160,7 @@ class LogTrash:
 
 
 def _read(log_dir: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
-    """Returns a stray with a valid note, and the time of that."""
+    """Returns the modification time of a stray's note and its `TrashedLog`, or None if it has no valid note."""
     try:
         note = json.loads((path / NOTE_NAME).read_bytes())
         if (topic_id := read_topic_id(path)) is None:

@@ -1,4 +1,4 @@
-"""What a leader checks in the same step as it appends a placeholder."""
+"""The checks that a leader makes in the same event loop step as it appends a placeholder."""
 
 from typing import ClassVar
 
@@ -16,7 +16,7 @@ class FencedWalFileError(PreconditionError):
 
 
 def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
-    """The result of an earlier commit of the same batch."""
+    """The result of an earlier commit of the same batch, or None if the log does not have it."""
     for segment in reversed(state.segments.diskless.values()):
         if (number := segment.find(stored)) is not None:
             offsets = segment.offsets_of(number)
@@ -32,7 +32,7 @@ def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
 
 
 def check_above_floor(state: LogState, stored: Coordinates) -> None:
-    """Rule W1 of docs/internals/wal.md.
+    """Refuses a batch whose WAL file may already be deleted (rule W1 of docs/internals/wal.md). The floor is the newest fenced WAL epoch.
 
     Raises:
         FencedWalFileError: The file's epoch is at or below the floor.

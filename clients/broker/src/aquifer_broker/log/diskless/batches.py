@@ -32,12 +32,12 @@ ReadCached = Callable[[WalFileId, int, int], Buffer | None]
 
 
 class WalBatches:
-    """Takes 49 bytes per batch, and also holds the control batches. Batches are numbered from 0. It only grows.
+    """An append-only index of one segment's batches in WAL files, at 49 bytes per batch. It also holds the control batches. Batches are numbered from 0.
 
     Attributes:
         offsets: Base offset of each batch, then the end offset.
         logical_positions: Position of each batch once materialised, then the total size.
-        files: WAL file of each batch; None for a control batch, and for one that is given up.
+        files: WAL file of each batch; None for a control batch, and for a filler that replaces a lost batch.
         oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there are none.
         started_ms: When the first batch was added, or a later time after a restart.
     """
@@ -84,7 +84,7 @@ class WalBatches:
             self.newest_epoch = max(self.newest_epoch, epoch)
 
     def add_control(self, batch: RecordBatch) -> None:
-        """Records a batch that no WAL file holds. It has its offsets."""
+        """Records a control batch, which no WAL file holds. The batch must already have its offsets."""
         self.files.append(None)
         self._places += self._keep(batch)
         self.offsets.append(batch.next_offset)
@@ -92,7 +92,7 @@ class WalBatches:
         self.logical_positions.append(self.logical_positions[-1] + batch.size_bytes)
 
     def without(self, numbers: Iterable[int]) -> Self:
-        """A replacement in which fillers stand for these batches."""
+        """Returns a copy in which fillers (control batches that span the same offsets) replace the batches with these numbers."""
         other = copy.copy(self)
         other.files, other.max_timestamps = self.files[:], self.max_timestamps[:]
         other._places = self._places[:]
@@ -108,14 +108,14 @@ class WalBatches:
         return other
 
     def predates(self, wal_epoch: int, time_ms: int) -> bool:
-        """Whether the first batch is from that WAL epoch or, if it is a marker, that time, or earlier."""
+        """Whether the first batch is from `wal_epoch` or earlier. A control batch has no WAL epoch, so it is compared with `time_ms`."""
         if not self.files:
             return False
         first = self.files[0]
         return self.max_timestamps[0] <= time_ms if first is None else first.epoch <= wal_epoch
 
     def number_of(self, offset: int) -> int:
-        """The batch that holds an offset; 0 below the segment, the batch count beyond it."""
+        """The number of the batch that holds an offset: 0 below the segment, and the batch count beyond it."""
         return bisect_right(self.offsets, offset, 1) - 1
 
     def offsets_of(self, number: int) -> range:
@@ -158,7 +158,7 @@ class WalBatches:
         return None
 
     def materialise(self, batches: range, find: ReadCached) -> bytes:
-        """The batches as a classic log would hold them, up to the first that `find` lacks or has other bytes for."""
+        """Builds the batches as a classic log would hold them. It stops at the first whose bytes `find` lacks, or whose length or CRC differs."""
         files, places, positions = self.files, self._places, self.logical_positions
         pieces: list[Buffer] = []
         for number in batches:

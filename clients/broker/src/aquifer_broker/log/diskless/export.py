@@ -70,7 +70,7 @@ async def materialised_data(
     leader_epochs: bytes,
     producer_snapshot: bytes | None,
 ) -> LogSegmentData:
-    """The parts of what `describe_from` describes. The records are read as they are uploaded."""
+    """The log and indexes of the segment that `describe_from` describes. The records are read as they are uploaded."""
     segment.check()
     batches = range(segment.number_of(offset), len(segment.files))
     transactions = b"".join(

@@ -35,7 +35,7 @@ class DisklessLog(WalRecords):
         return self._state.segments.first.base_offset
 
     def find(self, stored: Coordinates) -> AppendInfo | None:
-        """The result of an earlier commit."""
+        """The result of an earlier commit of the same batch, or None if the log does not have it."""
         self._guard.check()
         return find_commit(self._state, stored)
 

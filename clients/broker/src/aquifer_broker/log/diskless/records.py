@@ -18,7 +18,7 @@ Located = tuple[WalBatches, range]
 
 
 class Missing(NamedTuple):
-    """A read reaches bytes that are not cached, after `cached_bytes` that are."""
+    """The download that a read needs. `cached_bytes` at the start of the read are already cached."""
 
     download: asyncio.Future[None]
     cached_bytes: int
@@ -34,7 +34,7 @@ class RecordSource(Protocol):
         """Starts a download if a batch is not cached."""
 
     async def read(self, segment: WalBatches, batches: range) -> bytes:
-        """One or more leading batches of a range.
+        """Reads at least the first batch of a range, and possibly the following ones.
 
         Raises:
             OffsetOutOfRangeError: They have left the local log.
@@ -43,7 +43,7 @@ class RecordSource(Protocol):
 
 
 class WalRecords(ABC):
-    """Every log has this part, whatever the topic's current mode.
+    """The batches of a log that are in WAL files. Every log has one, whatever the topic's current mode.
 
     Attributes:
         source: Set when the partition is hosted by a broker with access to WAL files.
@@ -58,7 +58,7 @@ class WalRecords(ABC):
     @property
     @abstractmethod
     def segments(self) -> Collection[WalBatches]:
-        """The segments with such records, oldest first."""
+        """The segments that have batches in WAL files, oldest first."""
 
     @property
     @abstractmethod
@@ -67,7 +67,7 @@ class WalRecords(ABC):
 
     @abstractmethod
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
-        """The batches of one such segment that a consumer may read from an offset on."""
+        """The segment and the batch numbers that a consumer may read from an offset on, or None if those records are not in WAL files."""
 
     @abstractmethod
     def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
@@ -83,16 +83,16 @@ class WalRecords(ABC):
 
     @property
     def floor(self) -> int:
-        """Files of this WAL epoch and earlier ones are refused."""
+        """The newest fenced WAL epoch. Files of this epoch and earlier ones are refused, because they may be deleted."""
         return self._state.wal_floor
 
     @property
     def released_offset(self) -> int:
-        """Records below it are proven to be tiered or deleted."""
+        """The offset below which records are proven to be tiered or deleted, and so need no WAL file."""
         return self._state.wal_released_offset
 
     def raise_floor(self, floor: int) -> None:
-        """A lower value changes nothing."""
+        """Raises `floor`. A lower value changes nothing."""
         self._state.wal_floor = max(self._state.wal_floor, floor)
 
     def release(self, offset: int) -> None:
@@ -101,14 +101,14 @@ class WalRecords(ABC):
         state.wal_released_offset = max(self.released_offset, min(offset, state.high_watermark))
 
     async def load(self) -> None:
-        """Call before `references` and `offsets_in` on a log that may not have all its batches in memory."""
+        """Brings all unreleased batches into memory. Call it before `references` and `offsets_in`."""
         return
 
     def references(self) -> frozenset[WalFileId]:
         """The files of all unreleased batches up to the log end, committed or not.
 
         Raises:
-            CorruptRecordError: They are not all known.
+            CorruptRecordError: A segment is corrupt, so some files are unknown.
         """
         files: set[WalFileId] = set()
         for segment in self.segments:
@@ -131,7 +131,7 @@ class WalRecords(ABC):
         )
 
     def give_up(self, segment: WalBatches, lost: Iterable[range]) -> None:
-        """Serves and tiers fillers for the batches of a segment that end in these offsets. Reads in progress are repeated."""
+        """Replaces the batches that end in the `lost` offsets with fillers, for reading and tiering. Reads in progress are repeated."""
         numbers = (
             number
             for gap in lost
@@ -161,7 +161,7 @@ class WalRecords(ABC):
     async def read(
         self, located: Located, max_bytes: int, *, min_one_batch: bool, isolation: FetchIsolation
     ) -> LogRead:
-        """As `Log.read`, for the batches that `locate` found."""
+        """Reads the batches that `locate` found, like `Log.read`."""
         segment, batches = located
         available_bytes = segment.size_of(batches)
         in_older_segment = self._state.upper_bound(isolation) > self._end_of(segment)

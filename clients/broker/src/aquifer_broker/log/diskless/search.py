@@ -22,8 +22,8 @@ async def search_batches(
     for number in _readable(state, segment):
         if segment.max_timestamps[number] >= timestamp_ms:
             data = await log.records(segment, range(number, number + 1))
-            if found := await on_disk(in_batch, RecordBatch(data), start_offset, timestamp_ms):
-                return with_epoch(state, found)
+            if match := await on_disk(in_batch, RecordBatch(data), start_offset, timestamp_ms):
+                return with_epoch(state, match)
     return None
 
 
@@ -33,7 +33,7 @@ async def find_newest(
     search: Callable[[int], Awaitable[TimestampAndOffset | None]],
     min_ms: int = -1,
 ) -> TimestampAndOffset | None:
-    """Has `search` look for the largest readable timestamp of the segments, or else for `min_ms`."""
+    """Finds the record with the largest readable timestamp, using `search`. `min_ms` is the largest timestamp outside these segments."""
     while True:
         newest_ms = min_ms
         for segment in segments:

@@ -23,7 +23,7 @@ _WINDOW_BYTES: Final = 4096
 
 
 class DisklessSegment(WalBatches):
-    """Serves reads without the file. Truncation replaces it."""
+    """The in-memory summary of a segment of placeholders, which serves reads without the file. A truncation replaces the summary."""
 
     def __init__(self, segment: LogSegment, started_ms: int) -> None:
         super().__init__(segment.base_offset, started_ms)
@@ -34,20 +34,20 @@ class DisklessSegment(WalBatches):
     @classmethod
     def scan(cls, segment: LogSegment, started_ms: int) -> "DisklessSegment":
         """Summarizes the leading placeholders and control batches of a segment. Blocks."""
-        found, position = cls(segment, started_ms), -1
+        summary, position = cls(segment, started_ms), -1
         try:
-            while position < found._file_bytes < segment.size_bytes:
-                position = found._file_bytes
+            while position < summary._file_bytes < segment.size_bytes:
+                position = summary._file_bytes
                 for batch in iter_batches(segment.log_file.read_now(position, _WINDOW_BYTES)):
                     if is_placeholder(batch):
-                        found.newest_epoch = max(found.newest_epoch, 0)
+                        summary.newest_epoch = max(summary.newest_epoch, 0)
                     elif not batch.is_control:
-                        return found
+                        return summary
                     validate_crc(batch)
                     if batch.is_control:
-                        found.add_marker(batch)
+                        summary.add_marker(batch)
                     else:
-                        found.add_placeholder(
+                        summary.add_placeholder(
                             AppendedBatch.of(batch),
                             coordinates_of(batch),
                             batch.partition_leader_epoch,
@@ -55,11 +55,11 @@ class DisklessSegment(WalBatches):
                         )
         except CorruptRecordError as error:
             logger.error("segment_corrupt", path=str(segment.log_file.path), error=str(error))
-        return found
+        return summary
 
     @property
     def is_complete(self) -> bool:
-        """False if the file continues with inline records or is corrupt."""
+        """Whether the summary covers the whole file. It does not if the file continues with inline records or is corrupt."""
         return self._file_bytes == self.segment.size_bytes
 
     @property
@@ -77,7 +77,7 @@ class DisklessSegment(WalBatches):
     def add_placeholder(
         self, appended: AppendedBatch, stored: Coordinates, leader_epoch: int, *, is_stamped: bool
     ) -> None:
-        """Records the next batch of the file."""
+        """Records the next batch of the file, which is a placeholder."""
         base_offset, last_offset, file_bytes, max_timestamp_ms = appended
         file, position, size_bytes, crc = stored
         place = PLACE.pack(position, crc, last_offset - base_offset, leader_epoch, is_stamped)
@@ -88,11 +88,11 @@ class DisklessSegment(WalBatches):
             self._latest_by_writer[file.broker_id] = stored
 
     def add_marker(self, batch: RecordBatch) -> None:
-        """Records the next batch of the file, as it is there."""
+        """Records the next batch of the file, which is a control batch."""
         self.add_control(batch)
         self._file_bytes += batch.size_bytes
 
     def find(self, wanted: Coordinates) -> int | None:
-        """As `search`, in constant time for a commit that arrives in order."""
+        """The number of the batch with these coordinates, like `search`, but in constant time for a commit that arrives in order."""
         latest = self._latest_by_writer.get(wanted.file.broker_id)
         return None if latest is None or wanted > latest else self.search(wanted)

@@ -19,7 +19,7 @@ def with_outcomes(
     data: bytes,
     aborted_between: Callable[[int, int], Iterable[AbortedTransaction]],
 ) -> bytes:
-    """`data` is the snapshot before `offset`."""
+    """Returns the producer snapshot `data`, taken before `offset`, with the outcome of each open transaction that has since been decided."""
     try:
         producers = decode_producers(data)
         starts = {producer.entry.current_txn_first_offset for producer in producers} - {-1}

@@ -49,7 +49,7 @@ def write_missing_snapshot(directory: Path, producers: ProducerState) -> None:
 
 
 def mark_snapshot_deleted(directory: Path, offset: int) -> list[Path]:
-    """Rename a snapshot so its delayed deletion cannot hit a newer one; return the new path, if any."""
+    """Renames a snapshot, so that its delayed deletion cannot hit a newer one. Returns the new path, if any."""
     path = snapshot_path(directory, offset)
     try:
         return [path.rename(path.with_name(path.name + DELETED_SUFFIX))]
@@ -59,9 +59,9 @@ def mark_snapshot_deleted(directory: Path, offset: int) -> list[Path]:
 
 def remove_snapshots_above(directory: Path, offset: int, *, keep: int | None = None) -> None:
     """Removes snapshots of records that the log no longer has, optionally keeping one."""
-    for found in snapshot_offsets(directory):
-        if found > offset and found != keep:
-            snapshot_path(directory, found).unlink(missing_ok=True)
+    for snapshot_offset in snapshot_offsets(directory):
+        if snapshot_offset > offset and snapshot_offset != keep:
+            snapshot_path(directory, snapshot_offset).unlink(missing_ok=True)
 
 
 def remove_stray_snapshots(directory: Path, base_offsets: Collection[int]) -> None:
@@ -74,7 +74,7 @@ def remove_stray_snapshots(directory: Path, base_offsets: Collection[int]) -> No
 def rebuild_producer_state(
     directory: Path, segments: Iterable[LogSegment], end_offset: int
 ) -> ProducerState:
-    """State for all records below an offset, from the newest usable snapshot and the batches after it. Blocks.
+    """Rebuilds the producer state below an offset, from the newest usable snapshot and the batches after it. Blocks.
 
     Writes missing snapshots at segment boundaries, because copying a segment needs the next segment's snapshot.
     """

@@ -225,7 +225,7 @@ def _recover(
     epochs: LeaderEpochCache,
     checkpoints: LogCheckpoints,
 ) -> bool:
-    """Recovers what has to be; returns whether anything was.
+    """Recovers the segments that may be torn or have invalid indexes, and returns whether there were any.
 
     After corruption in unflushed data, later segments are dropped, because they may predate the
     lost writes. After corruption in flushed data they are kept.
@@ -273,7 +273,7 @@ def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
 
 
 def _drop(directory: Path, config: LogConfig, segments: list[LogSegment], start: int = 0) -> None:
-    """Remove segments, newest first. The loss is recorded beforehand, since a crash would leave no other trace of it."""
+    """Removes segments, newest first. The loss is recorded beforehand, since a crash would leave no other trace of it."""
     if config.tiered and segments[start:]:
         require_check(directory)
     for segment in reversed(segments[start:]):

@@ -104,7 +104,7 @@ async def restart_log(
     epochs: Iterable[LeaderEpochEntry] = (),
     producer_snapshot: bytes | None = None,
 ) -> None:
-    """Empty the log and restart it at an offset, with the given leader epochs and producer state.
+    """Empties the log and restarts it at an offset, with the given leader epochs and producer state.
 
     The new log's state is flushed before its first segment is created, so a crash leaves the old
     segments, no segments, or a complete log.

@@ -35,7 +35,7 @@ class BatchLocation(NamedTuple):
 
 
 def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | None:
-    """The first batch from a batch boundary on whose last offset is at or after an offset; None: there is none.
+    """Scans from the batch at `position` to the first whose last offset is at least `offset`. Returns None if there is none.
 
     Raises:
         CorruptRecordError: No valid batch starts at a batch boundary.
@@ -80,7 +80,7 @@ def last_empty_batch(file: LogFile, first: BatchLocation, bound: int) -> BatchLo
 
 
 def read_batch(file: LogFile, location: BatchLocation) -> RecordBatch:
-    """Read the whole batch at a location.
+    """Reads the whole batch at a location.
 
     Raises:
         CorruptRecordError: The bytes are not a valid batch.

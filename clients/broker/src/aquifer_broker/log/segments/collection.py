@@ -27,7 +27,7 @@ class LogSegments:
         return iter(list(self._segments))
 
     def oldest_first(self) -> Iterator[LogSegment]:
-        """Iterate without copying; the caller must not await or modify the collection."""
+        """Iterates without copying. The caller must not await or modify the collection."""
         return iter(self._segments)
 
     @property
@@ -42,7 +42,7 @@ class LogSegments:
 
     @property
     def logical_bytes(self) -> int:
-        """As `size_bytes`, counting each placeholder as the batch that it refers to."""
+        """The size of all segments, counting each placeholder as the batch that it refers to."""
         return self.size_bytes + sum(segment.extra_bytes for segment in self.diskless.values())
 
     def logical_bytes_of(self, segment: LogSegment) -> int:
@@ -80,7 +80,7 @@ class LogSegments:
         return self._segments[index:]
 
     def add(self, segment: LogSegment) -> None:
-        """Insert a segment, replacing one with the same base offset."""
+        """Inserts a segment, replacing one with the same base offset."""
         index = bisect_left(self._bases, segment.base_offset)
         if index < len(self._bases) and self._bases[index] == segment.base_offset:
             self.size_bytes -= self._segments[index].size_bytes

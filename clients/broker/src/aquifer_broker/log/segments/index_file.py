@@ -122,7 +122,7 @@ class IndexFile:
         self._view = memoryview(self._map)
 
     def release(self) -> None:
-        """Unmap the file; it is mapped again on demand."""
+        """Unmaps the file. It is mapped again on demand."""
         if self._view is not None:
             self._view.release()
         if self._map is not None:

@@ -15,7 +15,7 @@ NO_FREE_FILE: Final = frozenset({errno.EMFILE, errno.ENFILE})
 
 @contextmanager
 def needs_free_file(path: Path) -> Iterator[None]:
-    """For work that opens files before it changes anything, or that may be repeated.
+    """Keeps a lack of file descriptors from counting as a disk failure. Wrap work that opens files before it changes anything, or that may be repeated.
 
     Raises:
         TooManyOpenFilesError: There is no free descriptor, in the process or in the system.

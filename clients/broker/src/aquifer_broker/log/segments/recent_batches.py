@@ -10,12 +10,12 @@ _KEPT: Final = 32
 
 
 class RecentBatches:
-    """The last offset and end position of at most 64 batches, after those of the batch before them."""
+    """The last offset and end position of up to 64 recent batches. The first entry marks where the oldest of them begins."""
 
     __slots__ = ("_end_positions", "_last_offsets")
 
     def __init__(self, first: AppendedBatch, position: int) -> None:
-        """Begins before a batch that is about to be added."""
+        """Starts empty, at the position where `first` is about to be added."""
         self._last_offsets = array("q", [first.base_offset - 1])
         self._end_positions = array("q", [position])
 

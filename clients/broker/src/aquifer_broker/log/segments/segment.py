@@ -236,7 +236,7 @@ class LogSegment:
         return end - position if end > position else size
 
     def find_records(self, offset: int, bound: int) -> BatchLocation | None:
-        """As `find`, among the batches below `bound`: the first with records, or else the last empty one."""
+        """The first batch with records from `offset` up to `bound`, or else the last empty batch there."""
         location = self.find(offset)
         if location is None or location.last_offset >= bound:
             return None
@@ -247,9 +247,9 @@ class LogSegment:
         return location if following is None or following.last_offset >= bound else following
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
-        """Offset, exclusive, that a read of bytes cannot reach past (for aborted transactions, Kafka's RemoteLogManager)."""
-        found = self.offset_index.fetch_upper_bound_offset(position, size)
-        return segment_end_offset if found is None else found
+        """An exclusive offset bound for a read of `size` bytes at `position`, used to collect aborted transactions (Kafka's RemoteLogManager)."""
+        bound = self.offset_index.fetch_upper_bound_offset(position, size)
+        return segment_end_offset if bound is None else bound
 
     def load_state(self) -> None:
         """Derives the in-memory state from the indexes.
@@ -368,7 +368,7 @@ class LogSegment:
             )
 
     def _rescan_timestamps(self) -> None:
-        """Scan the batches after the last time index entry."""
+        """Scans the batches after the last time index entry for a larger timestamp."""
         position = self.offset_index.lookup(self.offset_of_max_timestamp).position
         while (location := next_batch(self.log_file, position)) is not None:
             if location.max_timestamp_ms > self.max_timestamp_ms:
@@ -382,7 +382,7 @@ class LogSegment:
         return now_ms - self.created_ms
 
     def _index_is_full(self) -> bool:
-        """As in Kafka, the time index keeps room for its final entry."""
+        """Whether an index has reached `segment.index.bytes`. As in Kafka, the time index keeps room for its final entry."""
         return (
             self.offset_index_file.size_bytes + OFFSET_INDEX_ENTRY_BYTES > self._max_index_bytes
             or self.time_index_file.size_bytes + 2 * TIME_INDEX_ENTRY_BYTES > self._max_index_bytes

@@ -28,9 +28,9 @@ async def find_by_timestamp(
         entry = segment.time_index.lookup(timestamp_ms)
         position = segment.offset_index.lookup(max(entry.offset, start_offset)).position
         search = partial(_search, segment, position, start_offset, timestamp_ms)
-        found = await _in_thread(segment, search)
-        if found is not None:
-            return with_epoch(state, found)
+        match = await _in_thread(segment, search)
+        if match is not None:
+            return with_epoch(state, match)
     return None
 
 
@@ -48,10 +48,10 @@ async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> Timestam
     segment = max(segments, key=lambda candidate: candidate.max_timestamp_ms)
     position = segment.offset_index.lookup(segment.offset_of_max_timestamp).position
     timestamp_ms, last_offset = segment.max_timestamp_ms, segment.offset_of_max_timestamp
-    found = await _in_thread(
+    match = await _in_thread(
         segment, partial(_search_batch, segment, position, last_offset, timestamp_ms)
     )
-    return None if found is None else with_epoch(state, found)
+    return None if match is None else with_epoch(state, match)
 
 
 async def _in_thread(
@@ -67,9 +67,9 @@ def _search(
     location = find_batch(segment.log_file, position, start_offset)
     while location is not None:
         if location.max_timestamp_ms >= timestamp_ms:
-            found = in_batch(read_batch(segment.log_file, location), start_offset, timestamp_ms)
-            if found is not None:
-                return found
+            match = in_batch(read_batch(segment.log_file, location), start_offset, timestamp_ms)
+            if match is not None:
+                return match
         location = next_batch(segment.log_file, location.end_position)
     return None
 

@@ -22,14 +22,14 @@ from aquifer_broker.log.values import AppendedBatch
 _BATCH: Final = int(Kind.BATCH)
 
 OnStored = Callable[[WalFileId, int, int], None]
-"""Gets the file, position and size of a batch."""
+"""A callback that receives the WAL file, position and size of each added batch."""
 
 
 class EntryWriter:
-    """Keeps the offsets, leader epochs and producers of a state in step with its segments.
+    """Adds journal entries to a tail's segments, and updates its offsets, leader epochs and producer state.
 
     Attributes:
-        last_entry: Empty until one is added.
+        last_entry: The entry that was added last; empty before the first.
     """
 
     __slots__ = ("_clock", "_leader_epoch", "_roll", "_segments", "_state", "last_entry")
@@ -41,7 +41,7 @@ class EntryWriter:
         clock: Clock,
         roll: Callable[[], object] | None,
     ) -> None:
-        """Without `roll`, all entries go into the last segment."""
+        """`roll` starts a new segment when the last one is full. Without it, all entries go into the last segment."""
         self.last_entry = b""
         self._state = state
         self._segments = segments
@@ -50,7 +50,7 @@ class EntryWriter:
         self._leader_epoch = -1
 
     def add(self, entries: bytes, on_stored: OnStored | None) -> None:
-        """Takes batches and markers that begin at the log end. The coordinator has checked them.
+        """Adds the entries of batches and markers, which begin at the log end. The coordinator has already validated them.
 
         Raises:
             CorruptDataError: An entry is damaged. Those before it are added.

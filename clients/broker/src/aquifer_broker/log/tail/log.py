@@ -44,7 +44,7 @@ logger = structlog.get_logger(__name__)
 
 
 class Journal(Protocol):
-    """Connects a tail to the coordinator that orders its batches. A method that cannot keep its promise raises `UnavailableError`."""
+    """A tail's link to the coordinator that orders its batches. A method that cannot complete raises `UnavailableError`."""
 
     async def await_acknowledged(self) -> None:
         """Waits, but only briefly, for all tails of this broker to reach their present `acknowledged_end`."""
@@ -63,11 +63,11 @@ class Journal(Protocol):
 
 
 class Tail(Log):
-    """Lists the batches that are not tiered, and has no files. Its records and its log start come only from the journal.
+    """The log of a coordinated partition: an in-memory list of the batches that are not tiered. Its records and its log start come only from the journal.
 
     Attributes:
         journal: Set if this broker can reach batch coordinators.
-        journal_released_offset: New tails start here. The home's own released offset can be ahead of it.
+        journal_released_offset: The released offset in the journal, where new tails start. The broker that tiers the partition can be ahead of it.
     """
 
     diskless: TailSegments
@@ -96,7 +96,7 @@ class Tail(Log):
 
     @property
     def last_entry(self) -> bytes:
-        """Empty if none was added since the tail was last emptied."""
+        """The journal entry that was added last; empty if there was none since the tail was emptied."""
         return self._writer.last_entry
 
     @property
@@ -138,12 +138,12 @@ class Tail(Log):
         self.hide_compactable()
 
     def hide_compactable(self) -> None:
-        """Leaves to the bucket all records that may be compacted there. A reader must not find a value here, and then miss its tombstone."""
+        """Serves a compacted topic's released records only from remote storage. A reader must not find a value here, and then miss its tombstone there."""
         if self.config.compact:
             self.serve_remotely_below(self.journal_released_offset)
 
     def close(self) -> None:
-        """Ends its use on this broker."""
+        """Marks the tail as no longer on this broker, which fails later reads."""
         self._is_online = False
 
     async def catch_up(self) -> None:
@@ -186,8 +186,10 @@ class Tail(Log):
         for candidate in self.diskless.from_offset(self._state.local_log_start_offset):
             if candidate.max_timestamp_ms >= timestamp_ms:
                 segment = await self._unfolded(candidate.end_offset - 1)
-                if found := await search_batches(self._state, self.diskless, segment, timestamp_ms):
-                    return found
+                if record := await search_batches(
+                    self._state, self.diskless, segment, timestamp_ms
+                ):
+                    return record
         return None
 
     async def max_timestamp(self) -> TimestampAndOffset | None:
@@ -238,7 +240,7 @@ class Tail(Log):
         )
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
-        """Goes through the journal, so that no new tail looks for segments that are deleted next.
+        """Raises the log start in the journal first, so that no new tail looks for the segments that are deleted next.
 
         Raises:
             UnavailableError: The journal does not have it yet.
@@ -272,7 +274,7 @@ class Tail(Log):
         return self.active_base_offset
 
     def preview_retention(self) -> RetentionPreview:
-        """Nothing, because only tiered records leave a tail."""
+        """Previews no deletion, because only tiered records leave a tail."""
         config = self._state.config
         return RetentionPreview(config.retention_ms, config.retention_bytes, 0, 0, -1)
 
@@ -349,7 +351,7 @@ class Tail(Log):
         return count
 
     async def _unfolded(self, offset: int) -> TailSegment:
-        """The segment that may hold an offset. If it has lost released batches, the local log starts after them.
+        """Returns the segment that may hold an offset, reloaded from the journal if it was folded. The local log then starts after any released batches.
 
         Raises:
             AquiferError: The journal cannot be read.

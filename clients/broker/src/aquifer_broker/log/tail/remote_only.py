@@ -16,7 +16,7 @@ _CONFIG: Final = LogConfig(remote_storage_enable=True)
 
 
 class TieredEnd(NamedTuple):
-    """Where the tiered records end; `stable_offset` is the first of a transaction that is open there, or else `offset`."""
+    """The end of the source's tiered records. `stable_offset` is the start of the first transaction that is open there, or else `offset`."""
 
     offset: int
     stable_offset: int
@@ -24,7 +24,7 @@ class TieredEnd(NamedTuple):
 
 
 class _OpenTransactions(ProducerState):
-    """Of all producer state, a reader needs only the last stable offset."""
+    """A producer state that knows only the last stable offset, which is all that a reader needs."""
 
     def __init__(self, end: TieredEnd) -> None:
         super().__init__(end.offset)
@@ -36,13 +36,13 @@ class _OpenTransactions(ProducerState):
 
 
 class RemoteOnlyLog(Tail):
-    """All offsets come from `follow`, and may also go back."""
+    """A log whose records are all remote. Its offsets come from `follow`, and may also go back."""
 
     def __init__(self, topic_id_partition: TopicIdPartition, clock: Clock) -> None:
         super().__init__(topic_id_partition, _CONFIG, clock, lambda _: None)
 
     def follow(self, start_offset: int, end: TieredEnd) -> None:
-        """Takes the source's offsets. The start wins if it has passed the end."""
+        """Adopts the source's offsets. If the start has passed the end, the log is empty at the start."""
         offset = max(start_offset, end.offset)
         self._state.highest_offset_in_remote_storage = offset - 1
         self._restart(offset, start_offset, _OpenTransactions(end), end.lineage)
@@ -55,7 +55,7 @@ class RemoteOnlyLog(Tail):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """An offset beyond the end is not out of range: the source may have it, so its consumer waits."""
+        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: the source may have it, so its consumer waits."""
         offset = min(fetch_offset, self.log_end_offset)
         return await super().read(
             offset, max_bytes, min_one_batch=min_one_batch, isolation=isolation

@@ -22,16 +22,16 @@ _BASE_OFFSET: Final = attrgetter("base_offset")
 
 
 class TailSegment(WalBatches):
-    """The batches between two rolls.
+    """A segment of a tail: the batches between two rolls.
 
     Attributes:
         aborted: The transactions whose abort markers it has.
-        max_timestamp_ms: -1 when no record has one.
-        first_timestamp_ms: Of the first batch that has one, which rolling by time refers to.
+        max_timestamp_ms: The largest timestamp, or -1 when no record has one.
+        first_timestamp_ms: The timestamp of the first batch that has one, from which `segment.ms` counts.
         rolled_ms: When it was rolled; 0 before.
-        snapshot: The producers at its end, once it is rolled.
-        has_fillers: They are not in the journal, so it cannot be folded.
-        is_folded: Its batches are forgotten. It appears as one batch, which cannot be read.
+        snapshot: The producer snapshot at its end, once it is rolled.
+        has_fillers: It has batches that fill gaps. The journal lacks those, so the segment cannot be folded.
+        is_folded: Its batches were dropped to save memory. It appears as one batch, which cannot be read.
     """
 
     def __init__(self, base_offset: int, now_ms: int, config: LogConfig) -> None:
@@ -67,7 +67,7 @@ class TailSegment(WalBatches):
         )
 
     def folded(self) -> "TailSegment":
-        """A replacement of constant size."""
+        """Returns a copy without its batches, which takes constant memory."""
         whole = WalBatches(self.base_offset, self.started_ms)
         whole.files.append(None)
         whole.offsets.append(self.end_offset)
@@ -83,13 +83,13 @@ class TailSegments(WalRecords):
     """The diskless part of a `Tail`, which is all of it.
 
     Attributes:
-        all: Oldest first. The last one is active, and only it may be empty.
+        all: The segments, oldest first. The last one is active, and only it may be empty.
     """
 
     def __init__(
         self, state: BaseState, first: TailSegment, unfold: Callable[[int], Awaitable[object]]
     ) -> None:
-        """`unfold` takes an offset of a folded segment."""
+        """`unfold` reloads the folded segment that holds an offset."""
         super().__init__(state)
         self.all = [first]
         self._unfold = unfold
@@ -103,7 +103,7 @@ class TailSegments(WalRecords):
         return self.all[0].base_offset
 
     def index_of(self, offset: int) -> int:
-        """The segment that may hold an offset; the first for a lower one."""
+        """The index of the segment that may hold an offset; 0 for an offset below the first segment."""
         return bisect_right(self.all, offset, 1, key=_BASE_OFFSET) - 1
 
     def from_offset(self, offset: int) -> list[TailSegment]:
@@ -116,7 +116,7 @@ class TailSegments(WalRecords):
             self.all[index] = other
 
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
-        """Finds nothing in a folded segment."""
+        """Locates batches like `WalRecords.locate`, but returns None for a folded segment."""
         state, segment = self._state, self.all[-1]
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
@@ -126,13 +126,13 @@ class TailSegments(WalRecords):
         return segment, range(segment.number_of(offset), segment.number_of(bound))
 
     def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
-        found: list[AbortedTransaction] = []
+        aborted: list[AbortedTransaction] = []
         for segment in self.from_offset(start_offset):
             chosen, is_complete = collect_aborted(segment.aborted, start_offset, end_offset)
-            found += chosen
+            aborted += chosen
             if is_complete:
                 break
-        return found
+        return aborted
 
     async def load(self) -> None:
         for segment in self.from_offset(self.released_offset):

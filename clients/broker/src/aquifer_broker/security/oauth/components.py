@@ -43,12 +43,12 @@ class OAuth:
                 )
 
     def exchange(self, listener: str, *, is_raw: bool) -> BearerExchange:
-        """A new authentication."""
+        """Starts the authentication of a connection on a listener."""
         return BearerExchange(self._validators[listener], is_raw=is_raw)
 
     async def findings(self, broker: str) -> list[Finding]:
-        """One for each provider that cannot be read."""
-        found = await asyncio.gather(
+        """Returns a finding for each identity provider whose keys cannot be read."""
+        findings = await asyncio.gather(
             *(provider.finding(broker) for provider in self.providers.values())
         )
-        return list(filter(None, found))
+        return list(filter(None, findings))

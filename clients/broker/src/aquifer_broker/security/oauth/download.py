@@ -21,7 +21,7 @@ _HEADERS: Final = {
 
 
 class Download:
-    """Reads one source."""
+    """Reads the key set of one `KeySource`."""
 
     def __init__(self, source: KeySource) -> None:
         """Raises `InvalidConfigurationError` if the trust store is unusable."""
@@ -32,7 +32,7 @@ class Download:
             raise invalid_setting("oauthbearer.sasl.jaas.config", error.message) from None
 
     async def read(self) -> bytes:
-        """The document.
+        """Returns the key set's JSON document.
 
         Raises:
             OSError: Its text is the cause.

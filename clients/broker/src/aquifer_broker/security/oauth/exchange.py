@@ -36,11 +36,11 @@ class BearerExchange:
         if self.refusal:
             return None
         message = _FIRST_MESSAGE.fullmatch(token)
-        found = _CREDENTIALS.search(message["pairs"]) if message else None
-        if message is None or found is None:
+        credentials = _CREDENTIALS.search(message["pairs"]) if message else None
+        if message is None or credentials is None:
             raise InvalidRequestError("the OAUTHBEARER message is malformed")
         try:
-            bearer = await self._validator.validate(found[1].decode())
+            bearer = await self._validator.validate(credentials[1].decode())
         except TokenRefusedError as error:
             self.refusal = str(error)
             return _REFUSAL

@@ -18,7 +18,7 @@ _ALGORITHMS_BY_KIND: Final = {
 ALGORITHMS: Final = tuple(
     {name: 0 for algorithms in _ALGORITHMS_BY_KIND.values() for name in algorithms}
 )
-"""No HMAC: whoever can read the key set could sign with it."""
+"""The accepted signature algorithms. HMAC is excluded, because whoever can read the key set could sign with it."""
 
 _PUBLIC_MEMBERS: Final = ("kty", "crv", "n", "e", "x", "y")
 _MIN_RSA_BITS: Final = 2048
@@ -43,7 +43,7 @@ class KeySet:
                 for key_id in (entry.get("kid"), None):
                     self._keys.setdefault((key_id, key.algorithm_name), key)
         self.ids: Final = frozenset(key_id for key_id, _ in self._keys)
-        """Includes None, unless the set is empty."""
+        """The key ids. A set that is not empty includes None, for tokens without a key id."""
 
     def key(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
         """The key with that id, if it is meant for the algorithm."""

@@ -33,10 +33,10 @@ _NO_KEY: Final = "it has no RSA key of at least 2,048 bits, EC key or EdDSA key 
 
 
 class ProviderKeys:
-    """The last keys that could be read. They stay in use for as long as reads fail.
+    """An identity provider's signing keys, as they were last read. They stay in use for as long as reads fail.
 
     Attributes:
-        loop: Reads them. Nothing else does, so at most one read is in progress.
+        loop: Reads the keys. Nothing else does, so at most one read is in progress.
         spacing_s: Unknown key ids cause at most one read in this time.
         stale_s: `finding` reads the keys again if the last attempt is older.
     """
@@ -67,7 +67,7 @@ class ProviderKeys:
         )
 
     async def including(self, key_id: str | None) -> KeySet:
-        """The keys. If they lack this one, it waits for a read that starts after the call.
+        """Returns the keys. If they lack `key_id`, it first waits for a read that starts after the call.
 
         Raises:
             UnavailableError: That read failed, so the key may well exist.
@@ -79,7 +79,7 @@ class ProviderKeys:
         return self._keys
 
     async def finding(self, broker: str) -> Finding | None:
-        """The problem, if the keys cannot be read now. An error if the broker has none."""
+        """Returns a finding if the keys cannot be read now. It is an error if the broker has no keys at all."""
         if time.monotonic() - self._attempted_s >= self.stale_s:
             await self._read_again(lambda: False)
         if self._failure is None:
@@ -89,15 +89,15 @@ class ProviderKeys:
             if self._keys.ids
             else "Nobody can sign in to it with a token."
         )
-        found = FindingCode.PROVIDER_UNREACHABLE.found(
+        finding = FindingCode.PROVIDER_UNREACHABLE.found(
             broker,
             f"{broker} cannot read the identity provider's keys at {self._name}: {self._failure}. {effect}",
             f"Check the provider, the way to it, and {JWKS_URL}.",
         )
-        return found if self._keys.ids else replace(found, severity=Severity.ERROR)
+        return finding if self._keys.ids else replace(finding, severity=Severity.ERROR)
 
     async def _read_again(self, is_needless: Callable[[], bool]) -> bool:
-        """All who wait at one time share a read. Returns False if it did not end in time."""
+        """Waits for a new read, which concurrent callers share. Returns False if it did not end in time."""
         asked_s = time.monotonic()
 
         def is_done() -> bool:
@@ -135,7 +135,7 @@ class ProviderKeys:
                 raise UnavailableError(f"cannot read the keys at {self._name}: {self._failure}")
 
     def _use(self, document: bytes) -> None:
-        """A set without a usable key also replaces the old one: the provider has withdrawn those."""
+        """Replaces the keys. It does so even if the new set has no usable key, because the provider has withdrawn the old ones."""
         before, self._keys, self._failure = self._keys.ids, KeySet(document), None
         if self._keys.ids != before:
             key_ids = sorted(filter(None, self._keys.ids))

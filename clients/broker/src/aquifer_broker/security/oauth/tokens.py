@@ -22,7 +22,7 @@ _WRONG_CLAIMS: Final[Mapping[type, str]] = {
 
 
 class TokenRefusedError(Exception):
-    """Its text is the reason, and has no part of the token."""
+    """A token is not valid. The message gives the reason, and quotes no part of the token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +50,7 @@ class TokenValidator:
         )
 
     async def validate(self, token: str) -> Bearer:
-        """Waits only for a token whose key is unknown.
+        """Verifies a token, and returns its user and expiry. It waits only if the token's key is unknown.
 
         Raises:
             TokenRefusedError: The token is not valid.
@@ -86,7 +86,7 @@ class TokenValidator:
 
 @lru_cache(32)
 def _algorithm_and_key_id(encoded_header: str) -> tuple[str, str | None]:
-    """Cached, because all tokens of one key have the same header."""
+    """Decodes a token's header. The result is cached, because all tokens of one key have the same header."""
     header = jwt.get_unverified_header(f"{encoded_header}..")
     if header.get("alg") not in ALGORITHMS:
         raise TokenRefusedError(f"the token is not signed with one of {', '.join(ALGORITHMS)}")
@@ -94,7 +94,7 @@ def _algorithm_and_key_id(encoded_header: str) -> tuple[str, str | None]:
 
 
 def _user(claims: Mapping[str, Any], claim: str) -> str:
-    """Kafka would trim the name, which makes two of the provider's users one."""
+    """The user name in a claim. Surrounding spaces are refused: Kafka would trim them, which makes two of the provider's users one."""
     name = claims.get(claim)
     if not (isinstance(name, str) and name and name.isprintable() and name == name.strip()):
         raise TokenRefusedError(f"the token's claim {claim} is missing or not a user name")
