@@ -1,17 +1,16 @@
 """Keeps aborted records hidden, whatever has become of the segments after theirs."""
 
-import asyncio
 from collections.abc import Sequence
 from itertools import chain
 from typing import Final
 
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from cachetools import LRUCache
 
 from aquifer_broker.log.base import Log
 from aquifer_broker.tiering.restore.remote_part import fetch_producer_snapshot
@@ -25,14 +24,11 @@ class SegmentOutcomes:
     def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
         self._metadata = metadata
         self._storage = storage
-        self._known: LRUCache[KafkaUuid, OpenAtEnd] = LRUCache(_SEGMENTS)
-        self._reads: dict[KafkaUuid, asyncio.Task[OpenAtEnd]] = {}
+        self._snapshots: LoadingCache[KafkaUuid, OpenAtEnd] = LoadingCache(_SEGMENTS)
 
     async def close(self) -> None:
         """Cancels the reads in flight."""
-        for read in self._reads.values():
-            read.cancel()
-        await asyncio.gather(*self._reads.values(), return_exceptions=True)
+        await self._snapshots.close()
 
     async def hidden(
         self, log: Log, segment: RemoteLogSegmentMetadata
@@ -65,23 +61,11 @@ class SegmentOutcomes:
         ]
 
     async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
-        """The read outlives a fetch that expires, and serves the next."""
-        key = segment.segment_id.id
-        if (known := self._known.get(key)) is not None:
-            return known
-
-        def done(read: asyncio.Task[OpenAtEnd]) -> None:
-            del self._reads[key]
-            if not (read.cancelled() or read.exception()):
-                self._known[key] = read.result()
-
-        if key not in self._reads:
-            self._reads[key] = asyncio.create_task(self._read(segment))
-            self._reads[key].add_done_callback(done)
-        return await asyncio.shield(self._reads[key])
+        """Returns a segment's open transactions. Their read outlives a fetch that expires, and serves the next."""
+        return await self._snapshots.get(segment.segment_id.id, lambda: self._read(segment))
 
     async def _read(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
-        """A segment that was stored without a valid snapshot relies on the later transaction indexes."""
+        """Reads a segment's open transactions. Without a valid snapshot, the later transaction indexes alone decide them."""
         snapshot = await fetch_producer_snapshot(self._storage, segment)
         try:
             return open_at_end(snapshot or b"", segment.end_offset)

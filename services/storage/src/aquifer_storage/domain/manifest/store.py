@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,
@@ -14,7 +15,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
-from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.manifest.codec import (
     decode_manifest,
     encode_abandoned,

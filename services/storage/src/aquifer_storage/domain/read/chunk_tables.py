@@ -1,12 +1,12 @@
 """Loads and caches the chunk tables (remote log indexes) of segments."""
 
 import structlog
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import CorruptDataError, CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.manifest.custom_metadata import decode_chunks, decode_location
 from aquifer_storage.domain.manifest.index_bundle import opened_part
 from aquifer_storage.domain.manifest.model import BundlePart

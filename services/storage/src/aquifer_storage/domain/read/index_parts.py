@@ -3,10 +3,10 @@
 from functools import partial
 from typing import Final
 
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.manifest.custom_metadata import decode_location
 from aquifer_storage.domain.manifest.model import Manifest, PartLocation
 from aquifer_storage.domain.manifest.store import segment_not_found

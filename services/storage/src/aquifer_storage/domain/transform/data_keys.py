@@ -2,11 +2,11 @@
 
 import secrets
 
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.ports import KeyRing
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
 from aquifer_core.errors import (
     AquiferError,
@@ -20,7 +21,6 @@ from aquifer_core.ids import TopicIdPartition
 from cachetools import LRUCache
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
-from aquifer_storage.domain.concurrency.loading_cache import LoadingCache
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from cachetools import LRUCache
+
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteStorageUnavailableError
-from cachetools import LRUCache
 
 _Key = TypeVar("_Key", bound=Hashable)
 _Value = TypeVar("_Value")
