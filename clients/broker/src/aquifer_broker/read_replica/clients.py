@@ -66,7 +66,7 @@ class SourceClient:
 
     async def ranges(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
         """See `DescribeSourceRanges`."""
-        found: list[SourceRange] = []
+        ranges: list[SourceRange] = []
         for start in range(0, len(partitions), SOURCE_RANGES.most):
             some = partitions[start : start + SOURCE_RANGES.most]
             request = pb.DescribeSourceRangesRequest(
@@ -76,8 +76,8 @@ class SourceClient:
             response = await call_unary(
                 self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S
             )
-            found += map(source_range_from_pb, response.ranges)
-        return found
+            ranges += map(source_range_from_pb, response.ranges)
+        return ranges
 
     async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
         """Returns the log end offsets that Apache Kafka's brokers last reported."""

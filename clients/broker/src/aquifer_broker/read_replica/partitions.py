@@ -104,13 +104,13 @@ class SourcePartitions:
         await self._raise_epochs()
         settled = [(tip, opened) for tip, opened in self._open.items() if tip not in self._loads]
         ranges = await self._source.ranges([tip for tip, _ in settled])
-        for (tip, opened), found in zip(settled, ranges, strict=True):
-            if found == opened.source_range or self._hosted(tip) is not opened:
+        for (tip, opened), tiered in zip(settled, ranges, strict=True):
+            if tiered == opened.source_range or self._hosted(tip) is not opened:
                 continue
-            if found.start_offset > opened.hosted.log.log_start_offset:
+            if tiered.start_offset > opened.hosted.log.log_start_offset:
                 # Deleted records must not wait for the store.
-                opened.hosted.follow(found.start_offset, opened.end)
-            self._load(tip, found)
+                opened.hosted.follow(tiered.start_offset, opened.end)
+            self._load(tip, tiered)
 
     def _close_unused(self) -> None:
         now_s = time.monotonic()
@@ -132,46 +132,46 @@ class SourcePartitions:
         if floors:
             await self._own.alter(self._view.broker_epoch, floors=floors)
 
-    def _load(self, tip: TopicIdPartition, found: SourceRange | None) -> asyncio.Task[None]:
+    def _load(self, tip: TopicIdPartition, tiered: SourceRange | None) -> asyncio.Task[None]:
         if (task := self._loads.get(tip)) is None:
             task = self._loads[tip] = asyncio.create_task(
-                self._read(tip, found), name=f"open {tip}"
+                self._read(tip, tiered), name=f"open {tip}"
             )
             task.add_done_callback(lambda _: self._loads.pop(tip))
         return task
 
-    async def _read(self, tip: TopicIdPartition, found: SourceRange | None) -> None:
+    async def _read(self, tip: TopicIdPartition, tiered: SourceRange | None) -> None:
         """Loads a partition's state from the source. After a failure, the next request or poll tries again."""
         try:
             async with asyncio.timeout(_LOAD_DEADLINE_S):
-                found = found or await self._ranges.answer(tip)
+                tiered = tiered or await self._ranges.answer(tip)
                 opened = self._hosted(tip)
-                if opened is not None and _has_same_end(found, opened.source_range):
+                if opened is not None and _has_same_end(tiered, opened.source_range):
                     end = opened.end
                 else:
                     async with self._load_slots:
-                        end = await self._ends.read(tip, found)
+                        end = await self._ends.read(tip, tiered)
         except (AquiferError, TimeoutError) as error:
             logger.warning("source_partition_not_read", partition=str(tip), error=repr(error))
         else:
-            self._apply(tip, found, end)
+            self._apply(tip, tiered, end)
 
-    def _apply(self, tip: TopicIdPartition, found: SourceRange, end: TieredEnd) -> None:
+    def _apply(self, tip: TopicIdPartition, tiered: SourceRange, end: TieredEnd) -> None:
         if (opened := self._hosted(tip)) is None:
             hosted = self._partitions.host_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
-            opened = self._open[tip] = _OpenPartition(hosted, found, end, time.monotonic())
-        opened.source_range, opened.end = found, end
+            opened = self._open[tip] = _OpenPartition(hosted, tiered, end, time.monotonic())
+        opened.source_range, opened.end = tiered, end
         hosted = opened.hosted
-        hosted.log.losses.gaps = lambda: found.gaps
-        hosted.follow(found.start_offset, end)
+        hosted.log.losses.gaps = lambda: tiered.gaps
+        hosted.follow(tiered.start_offset, end)
         self._partitions.reconsider(hosted)
         if hosted.leader_epoch < hosted.epoch_floor:
             self.loop.wake()
 
 
-def _has_same_end(found: SourceRange, before: SourceRange) -> bool:
+def _has_same_end(tiered: SourceRange, before: SourceRange) -> bool:
     """Whether at most the start has risen, or a gap was recorded."""
-    is_same = found._replace(start_offset=before.start_offset, gaps=before.gaps) == before
-    return is_same and found.start_offset >= before.start_offset
+    is_same = tiered._replace(start_offset=before.start_offset, gaps=before.gaps) == before
+    return is_same and tiered.start_offset >= before.start_offset

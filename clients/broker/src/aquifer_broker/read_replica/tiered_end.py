@@ -21,13 +21,13 @@ class TieredEnds:
         self._metadata = metadata
         self._storage = storage
 
-    async def read(self, tip: TopicIdPartition, found: SourceRange) -> TieredEnd:
+    async def read(self, tip: TopicIdPartition, extent: SourceRange) -> TieredEnd:
         """Returns the tiered end. Raises `AquiferError` if a service is unavailable, or the last segment is gone or damaged."""
-        start, end = found.start_offset, found.end_offset
-        following = [LeaderEpochEntry(found.next_epoch, end)] if found.next_epoch >= 0 else []
+        start, end = extent.start_offset, extent.end_offset
+        following = [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
         if end <= start:
             return TieredEnd(end, end, following)
-        last = await self._metadata.remote_log_segment_metadata(tip, found.last_epoch, end - 1)
+        last = await self._metadata.remote_log_segment_metadata(tip, extent.last_epoch, end - 1)
         if last is None:
             raise UnavailableError(f"the source has no segment with offset {end - 1} of {tip}")
         epochs, stable_offset = await asyncio.gather(

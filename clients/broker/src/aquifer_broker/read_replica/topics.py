@@ -120,16 +120,16 @@ class SourceTopicsFollower:
         tips = [topic.id_of(info.partition) for topic, info in self._view.partitions()]
         total = pb.ReplicaLag(tiered_until_ms=-1)
         topics = {name: pb.ReplicaLag(topic=name, tiered_until_ms=-1) for name in self._view.topics}
-        for tip, found in zip(tips, await self._source.ranges(tips), strict=True):
+        for tip, tiered in zip(tips, await self._source.ranges(tips), strict=True):
             end = ends.get(_key(tip))
             for lag in (total, topics[tip.topic]):
                 lag.partitions += 1
                 lag.unknown_partitions += end is None
-                lag.offsets_behind += max(0, (end or 0) - found.end_offset)
-                if (end is None or end > found.end_offset) and found.max_timestamp_ms >= 0:
+                lag.offsets_behind += max(0, (end or 0) - tiered.end_offset)
+                if (end is None or end > tiered.end_offset) and tiered.max_timestamp_ms >= 0:
                     is_first = lag.tiered_until_ms < 0
-                    if is_first or found.max_timestamp_ms < lag.tiered_until_ms:
-                        lag.tiered_until_ms = found.max_timestamp_ms
+                    if is_first or tiered.max_timestamp_ms < lag.tiered_until_ms:
+                        lag.tiered_until_ms = tiered.max_timestamp_ms
         furthest = sorted(topics.values(), key=lambda lag: (-lag.offsets_behind, lag.topic))
         return pb.ReadReplicaReport(
             total=total, topics=furthest[:_REPORTED_TOPICS], pattern=self._pattern.pattern

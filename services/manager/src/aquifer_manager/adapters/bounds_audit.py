@@ -126,12 +126,12 @@ class BoundsAudit:
         if self._storage is not None:
             method = RemoteStorageServiceStub(self._storage).GetCapabilities
             try:
-                found = await call_unary(
+                reported = await call_unary(
                     method, GetCapabilitiesRequest(), deadline_s=_STORAGE_DEADLINE_S, retry=False
                 )
             except AquiferError:
                 return self._is_rehearsal
-            self._is_rehearsal = found.read_only
+            self._is_rehearsal = reported.read_only
         return self._is_rehearsal
 
 

@@ -135,14 +135,14 @@ class DiskIndexCache:
     def _scan(self) -> list[tuple[str, int]]:
         """Lists existing files, least recently used first, and deletes partial ones."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        found = []
+        files = []
         for entry in os.scandir(self._directory):
             if entry.name.endswith(tuple(_SUFFIXES.values())):
                 status = entry.stat()
-                found.append((status.st_mtime_ns, entry.name, status.st_size))
+                files.append((status.st_mtime_ns, entry.name, status.st_size))
             elif entry.name.endswith(".tmp"):
                 Path(entry.path).unlink()
-        return [(name, size_bytes) for _, name, size_bytes in sorted(found)]
+        return [(name, size_bytes) for _, name, size_bytes in sorted(files)]
 
     def _read(self, name: str) -> bytes | None:
         """A file's index; None if it is missing, corrupt or unreadable."""

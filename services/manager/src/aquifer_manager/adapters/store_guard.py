@@ -37,18 +37,18 @@ class StoreGuard:
         """
         if self._storage_verifies:
             return
-        found = await call_unary(self._storage.GetCapabilities, pb.GetCapabilitiesRequest())
-        self._storage_verifies = found.verifies_store
-        if found.verifies_store or found.location == self._verified_location:
+        store = await call_unary(self._storage.GetCapabilities, pb.GetCapabilitiesRequest())
+        self._storage_verifies = store.verifies_store
+        if store.verifies_store or store.location == self._verified_location:
             return
         if not await self._matches_metadata():
             raise PreconditionError(
-                f"{found.location or 'the store'} has none of the newest segments in metadata, so nothing is copied or deleted."
+                f"{store.location or 'the store'} has none of the newest segments in metadata, so nothing is copied or deleted."
                 " Correct the storage service's endpoint, bucket or key prefix. To use this store as it is,"
-                f" set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt {shell_word(found.location or 'LOCATION')}`",
+                f" set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt {shell_word(store.location or 'LOCATION')}`",
                 reason=ErrorReason.STORE_MISMATCH,
             )
-        self._verified_location = found.location
+        self._verified_location = store.location
 
     async def _matches_metadata(self) -> bool:
         try:

@@ -110,11 +110,11 @@ def _by_kind(
     value: Callable[[TaskState], int],
     combine: Callable[[list[int]], int],
 ) -> list[Observation]:
-    found: dict[str, list[int]] = {}
+    by_kind: dict[str, list[int]] = {}
     for task in source.task_states():
-        found.setdefault(task.key.type.name.lower(), []).append(value(task))
+        by_kind.setdefault(task.key.type.name.lower(), []).append(value(task))
     return [
-        Observation(combine(values), {semconv.TASK.key: kind}) for kind, values in found.items()
+        Observation(combine(values), {semconv.TASK.key: kind}) for kind, values in by_kind.items()
     ]
 
 

@@ -131,5 +131,5 @@ def _failures(survey: Survey) -> dict[TopicIdPartition, Unaccounted]:
     }
 
 
-def _common(one: Sequence[range], other: Sequence[range]) -> list[range]:
-    return without(one, without(one, other))
+def _common(first: Sequence[range], other: Sequence[range]) -> list[range]:
+    return without(first, without(first, other))

@@ -259,12 +259,12 @@ class RemoteLogManager:
     def lag_by_topic(self) -> dict[str, CopyLag]:
         """Total lag of the leader partitions per topic, with the maximum age."""
         now_ms = self._clock.now_ms()
-        found: dict[str, CopyLag] = {}
+        lags: dict[str, CopyLag] = {}
         for partition in self._registry.partitions():
             if partition.leader_broker_id is not None:
                 topic = partition.topic_id_partition.topic
-                found[topic] = found.get(topic, CopyLag()) + lag_of(partition, now_ms)
-        return found
+                lags[topic] = lags.get(topic, CopyLag()) + lag_of(partition, now_ms)
+        return lags
 
     def task_states(self) -> list[TaskState]:
         return self._scheduler.all_states()

@@ -117,12 +117,12 @@ class EpochCollector:
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
-        found, objects = await store.scan(), await mirror.objects()
+        files, objects = await store.scan(), await mirror.objects()
         return _Listing(
             use=use,
             listed_s=self._clock.monotonic_s(),
-            count=len(found) + len(objects),
-            files={file.id: file for file in found},
+            count=len(files) + len(objects),
+            files={file.id: file for file in files},
             objects=set(objects),
         )
 

@@ -195,9 +195,9 @@ def _describe(
 
 def _check_same(segment: RolledSegment, metadata: RemoteLogSegmentMetadata) -> None:
     wanted = (metadata.start_offset, metadata.end_offset, metadata.segment_size_bytes)
-    found = (segment.base_offset, segment.end_offset, segment.size_bytes)
-    if segment.base_offset == metadata.start_offset and found != wanted:
+    local = (segment.base_offset, segment.end_offset, segment.size_bytes)
+    if segment.base_offset == metadata.start_offset and local != wanted:
         raise InvalidRequestError(
-            f"segment {metadata.segment_id.id} is described as (start, end, bytes) {wanted}, the local one is {found}",
+            f"segment {metadata.segment_id.id} is described as (start, end, bytes) {wanted}, the local one is {local}",
             reason=ErrorReason.INVALID_SEGMENT,
         )

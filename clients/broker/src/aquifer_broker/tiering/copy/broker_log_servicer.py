@@ -73,9 +73,11 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         await log.load()
         if not request.files:
             return pb.FindWalOffsetsResponse(files=map(str, sorted(log.references())[:_MAX_FILES]))
-        found = log.offsets_in(set(map(WalFileId.parse, request.files)))
+        ranges = log.offsets_in(set(map(WalFileId.parse, request.files)))
         return pb.FindWalOffsetsResponse(
-            gaps=[gap_to_pb(Gap(where.partition, offsets.start, offsets.stop)) for offsets in found]
+            gaps=[
+                gap_to_pb(Gap(where.partition, offsets.start, offsets.stop)) for offsets in ranges
+            ]
         )
 
     async def EndHangingTransactions(

@@ -21,8 +21,10 @@ class HostedRoles:
         """Every tiered partition, led or followed, whose lineage is known: without it remote
         segments would appear to be outside it. The journal, not the manager, serves the copies that do not lead.
         """
-        found = self._partitions.hosted() if among is None else filter(None, map(self.find, among))
-        for hosted in found:
+        partitions = (
+            self._partitions.hosted() if among is None else filter(None, map(self.find, among))
+        )
+        for hosted in partitions:
             log = hosted.log
             has_role = hosted.is_leader or not log.config.is_coordinated
             if has_role and log.tiering_enabled and not log.lacks_leader_epochs:

@@ -175,7 +175,7 @@ class LostLogs:
         slots = asyncio.Semaphore(_AT_ONCE)
         errors: list[Exception] = []
 
-        async def one(item: T) -> None:
+        async def attempt(item: T) -> None:
             async with slots:
                 try:
                     await work(item)
@@ -187,7 +187,7 @@ class LostLogs:
 
         async with asyncio.TaskGroup() as group:
             for item in items:
-                group.create_task(one(item))
+                group.create_task(attempt(item))
         return errors
 
 

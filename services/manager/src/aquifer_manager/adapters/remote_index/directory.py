@@ -148,9 +148,9 @@ class IndexDirectory:
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
         for file in self._files:
             if file.last_offset >= min_offset and file.max_timestamp_ms >= timestamp_ms:
-                found = file.find_by_timestamp(timestamp_ms, min_offset)
-                if found is not None:
-                    return found
+                covered = file.find_by_timestamp(timestamp_ms, min_offset)
+                if covered is not None:
+                    return covered
         return None
 
     def next_with_transactions(self, offset: int) -> CoveredSegment | None:

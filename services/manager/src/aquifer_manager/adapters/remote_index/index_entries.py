@@ -20,11 +20,11 @@ from aquifer_manager.adapters.remote_index.segment_records import (
 
 def sound_entries(log: bytes) -> tuple[list[tuple[int, RemoteLogIndexEntry]], int]:
     """Returns the entries before the first damaged or truncated one, and the position where they end."""
-    found: list[tuple[int, RemoteLogIndexEntry]] = []
+    entries: list[tuple[int, RemoteLogIndexEntry]] = []
     with suppress(CorruptIndexError):
         for entry in decode_entries(log):
-            found.append(entry)  # noqa: PERF402  what came before the damaged one stays
-    return found, len(found) * REMOTE_LOG_INDEX_ENTRY_BYTES
+            entries.append(entry)  # noqa: PERF402  what came before the damaged one stays
+    return entries, len(entries) * REMOTE_LOG_INDEX_ENTRY_BYTES
 
 
 def sound_records(data: bytes) -> Iterator[RecordHead]:

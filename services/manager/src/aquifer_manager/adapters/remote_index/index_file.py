@@ -189,8 +189,8 @@ class IndexFile:
             path.unlink(missing_ok=True)
 
     def find_by_offset(self, offset: int) -> CoveredSegment | None:
-        found = next(self._from(bisect_right(self._first_offsets, offset) - 1), None)
-        return found if found is not None and offset <= found.last_offset else None
+        covered = next(self._from(bisect_right(self._first_offsets, offset) - 1), None)
+        return covered if covered is not None and offset <= covered.last_offset else None
 
     def find_by_timestamp(self, timestamp_ms: int, min_offset: int) -> CoveredSegment | None:
         times = TimeIndex(self._read(self._times), self.base_offset)
@@ -200,9 +200,9 @@ class IndexFile:
         start = first_reaching(log, offsets.lookup(from_offset).position, from_offset)
         for position, entry in decode_entries(log, start):
             if entry.last_timestamp_ms >= timestamp_ms and entry.last_offset >= min_offset:
-                found = next(self._from(bisect_right(self._index_ends, position)), None)
-                if found is not None and found.last_offset >= min_offset:
-                    return found
+                covered = next(self._from(bisect_right(self._index_ends, position)), None)
+                if covered is not None and covered.last_offset >= min_offset:
+                    return covered
         return None
 
     def next_with_transactions(self, offset: int) -> CoveredSegment | None:

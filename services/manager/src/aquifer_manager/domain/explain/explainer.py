@@ -110,19 +110,19 @@ class Explainer:
         evidence = await self._collect_evidence(tip, OneSegment(segment_id))
         if isinstance(evidence.listing, Unknown) and evidence.listing.error is not None:
             raise evidence.listing.error
-        found = evidence.chosen()
-        if not found:
+        segments = evidence.chosen()
+        if not segments:
             raise RemoteResourceNotFoundError(
                 f"metadata has no segment {segment_id} of {tip}",
                 metadata={"segmentId": str(segment_id)},
             )
-        start = found[0].start_offset
+        start = segments[0].start_offset
         if not isinstance(evidence.log, Unknown):
-            start = min(max(start, evidence.log.log_start_offset), found[0].end_offset)
+            start = min(max(start, evidence.log.log_start_offset), segments[0].end_offset)
         answers = _local_explanations(
             evidence, lambda segment: segment.start_offset <= start <= segment.end_offset
         )
-        answers += _remote_explanations(evidence, found)
+        answers += _remote_explanations(evidence, segments)
         answers.append(await self._reading.explain(tip, evidence, start))
         return answers
 

@@ -96,19 +96,19 @@ async def read_listing(
     Raises:
         AquiferError: metadata did not respond.
     """
-    found = Listing()
+    result = Listing()
     lineage = None if log is None else build_filtered_leader_epoch_map(log.lineage())
     try:
         async with closing(metadata.list_remote_log_segments(tip)) as listing:
             async for segment in listing:
                 if to_offset is not None and segment.start_offset > to_offset:
                     break
-                if len(found.chosen) < _MAX_CHOSEN and choice(segment):
-                    found.chosen.append(segment)
-                if found.copying is None and work and segment.segment_id.id in work.in_progress:
-                    found.copying = segment.start_offset
+                if len(result.chosen) < _MAX_CHOSEN and choice(segment):
+                    result.chosen.append(segment)
+                if result.copying is None and work and segment.segment_id.id in work.in_progress:
+                    result.copying = segment.start_offset
                 if (
-                    found.staying is None
+                    result.staying is None
                     and kept_from_ms is not None
                     and log is not None
                     and lineage is not None
@@ -116,11 +116,11 @@ async def read_listing(
                     and segment.age_mark_ms > kept_from_ms
                     and _is_within(segment, log, lineage)
                 ):
-                    found.staying = segment
+                    result.staying = segment
     except RemoteResourceNotFoundError as error:
         if error.reason is not ErrorReason.PARTITION_NOT_FOUND:
             raise
-    return found
+    return result
 
 
 def is_in_lineage(log: LogDescription, segment: RemoteLogSegmentMetadata) -> bool:

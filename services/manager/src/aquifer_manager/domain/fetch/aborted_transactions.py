@@ -83,10 +83,10 @@ class AbortedTransactions:
                 entries = [
                     entry for entry in decode_entries(data) if entry.last_offset <= last_offset
                 ]
-                found, complete = collect_aborted(
+                aborted, complete = collect_aborted(
                     entries, fetch_offset, await self._upper_bound(search)
                 )
-                chosen.update(dict.fromkeys(found))
+                chosen.update(dict.fromkeys(aborted))
                 if complete:
                     break
             offset = last_offset + 1
@@ -105,8 +105,8 @@ class AbortedTransactions:
         They keep the segment readable when a later segment's transaction index is lost.
         """
         snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
-        found = open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
-        return None if found is None or found.undecided else found.aborted
+        at_end = open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
+        return None if at_end is None or at_end.undecided else at_end.aborted
 
     async def _upper_bound(self, search: _Search) -> int:
         """Exclusive upper bound of the offsets that the read may return."""

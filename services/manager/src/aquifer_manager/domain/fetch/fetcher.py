@@ -185,22 +185,22 @@ class FetchService:
             request, request.leader_epoch, request.fetch_offset, fresh=fresh
         )
         while plan is not None and (segment := plan.segment) is not None:
-            found = replace(plan, next_segment=await self._find_after(request, segment))
-            async with closing(reader.records(found)) as pieces:
+            hinted = replace(plan, next_segment=await self._find_after(request, segment))
+            async with closing(reader.records(hinted)) as pieces:
                 if reading.plan is None:
                     # Run both concurrently; the search usually finishes before the store responds.
-                    found, first = await together(
-                        self._with_aborted(request, found), anext(pieces, None)
+                    hinted, first = await together(
+                        self._with_aborted(request, hinted), anext(pieces, None)
                     )
                 else:
                     first = await anext(pieces, None)
-                async with closing(reading.rest(found, first, pieces)) as rest:
+                async with closing(reading.rest(hinted, first, pieces)) as rest:
                     async for piece in rest:
                         yield piece
             if reading.plan is not None:
                 return
             if (offset := await reader.offset_after_gap(plan)) is None:
-                plan = found
+                plan = hinted
                 break
             plan = await self._following(request, offset, fresh=fresh)
         if plan is None:
@@ -250,10 +250,10 @@ class FetchService:
         if plan is None or plan.segment is None:
             return None
         # The two are independent.
-        following, found = await together(
+        following, with_aborted = await together(
             self._find_after(request, plan.segment), self._with_aborted(request, plan)
         )
-        return replace(found, next_segment=following)
+        return replace(with_aborted, next_segment=following)
 
     async def _located(
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False

@@ -76,14 +76,14 @@ class SegmentFinder:
             return self._metadata.remote_log_segment_metadata(tip, leader_epoch, offset)
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
-            found = index.find_by_offset(offset)
+            covered = index.find_by_offset(offset)
             is_local = local_log_start_offset is not None and offset >= local_log_start_offset
-            if found is None and is_local:
+            if covered is None and is_local:
                 return None
             lineage = (LeaderEpochEntry(leader_epoch, offset),)
-            if found is None or valid_until(found.metadata, lineage, offset) is None:
+            if covered is None or valid_until(covered.metadata, lineage, offset) is None:
                 raise _NotIndexedError
-            return found.metadata
+            return covered.metadata
 
         if only_metadata:
             self._indexes.mark_stale(tip, offset)
@@ -120,8 +120,8 @@ class SegmentFinder:
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             entries = [LeaderEpochEntry(*entry) for entry in lineage.items()]
             _check_covers(index, entries, min_offset)
-            found = index.find_by_timestamp(timestamp_ms, min_offset)
-            return _whole_segment(index, found, local_log_start_offset)
+            covered = index.find_by_timestamp(timestamp_ms, min_offset)
+            return _whole_segment(index, covered, local_log_start_offset)
 
         return await self._answer(tip, ask, look)
 
@@ -160,12 +160,12 @@ class SegmentFinder:
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
                 continue
-            found = await self._metadata.next_segment_with_txn_index(
+            segment = await self._metadata.next_segment_with_txn_index(
                 tip, entry.epoch, max(offset, entry.start_offset)
             )
             # The epoch's leader may have written segments after the lineage left the epoch.
-            if found is not None and (number == len(ends) or found.start_offset < ends[number]):
-                return found
+            if segment is not None and (number == len(ends) or segment.start_offset < ends[number]):
+                return segment
         return None
 
     async def _answer(
@@ -240,12 +240,12 @@ def _check_covers(index: RemoteIndex, lineage: Sequence[LeaderEpochEntry], offse
 
 
 def _whole_segment(
-    index: RemoteIndex, found: CoveredSegment | None, local_log_start_offset: int | None
+    index: RemoteIndex, covered: CoveredSegment | None, local_log_start_offset: int | None
 ) -> RemoteLogSegmentMetadata | None:
-    if found is not None and found.is_whole:
-        return found.metadata
+    if covered is not None and covered.is_whole:
+        return covered.metadata
     if (
-        found is None
+        covered is None
         and local_log_start_offset is not None
         and index.end_offset + 1 >= local_log_start_offset
     ):

@@ -75,25 +75,25 @@ class SegmentLookup:
         key = (tip, leader_epoch, offset)
         if self._clock.monotonic_s() < self._absent_until_s.get(key, 0.0):
             return None
-        found = await self.find(tip, leader_epoch, offset)
-        if found is None:
+        segment = await self.find(tip, leader_epoch, offset)
+        if segment is None:
             self._absent_until_s[key] = self._clock.monotonic_s() + self._ttl_s
-        return found
+        return segment
 
     def _remembered(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
         now_s = self._clock.monotonic_s()
-        for found in self._found.get((tip, leader_epoch), ()):
-            if found.first_offset <= offset <= found.last_offset and now_s < found.until_s:
-                return found.segment
+        for cached in self._found.get((tip, leader_epoch), ()):
+            if cached.first_offset <= offset <= cached.last_offset and now_s < cached.until_s:
+                return cached.segment
         return None
 
     def _forget(self, tip: TopicIdPartition, leader_epoch: int, offset: int) -> None:
         kept = [
-            found
-            for found in self._found.get((tip, leader_epoch), ())
-            if not found.first_offset <= offset <= found.last_offset
+            cached
+            for cached in self._found.get((tip, leader_epoch), ())
+            if not cached.first_offset <= offset <= cached.last_offset
         ]
         if kept:
             self._found[tip, leader_epoch] = kept
@@ -110,8 +110,8 @@ class SegmentLookup:
         key = (tip, leader_epoch)
         # Keep an entry per reader position; drop older overlapping ones.
         others = [
-            found
-            for found in self._found.get(key, ())
-            if found.last_offset < new.first_offset or found.first_offset > new.last_offset
+            cached
+            for cached in self._found.get(key, ())
+            if cached.last_offset < new.first_offset or cached.first_offset > new.last_offset
         ]
         self._found[key] = [new, *others][:_KEPT_PER_EPOCH]

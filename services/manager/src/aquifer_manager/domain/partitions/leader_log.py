@@ -340,12 +340,12 @@ def _check_same_epoch(assignment: Assignment) -> None:
 def _not_leader(assignment: Assignment, log: LogDescription | None) -> NotLeaderError:
     tip = assignment.topic_id_partition
     if log is None:
-        found = "does not host it"
+        actual = "does not host it"
     else:
         role = "leads" if log.leader else "follows"
-        found = f"{role} it in epoch {log.leader_epoch}"
+        actual = f"{role} it in epoch {log.leader_epoch}"
     return NotLeaderError(
         f"{tip}: broker {assignment.broker_id} was announced as leader in epoch "
-        f"{assignment.leader_epoch}, but {found}",
+        f"{assignment.leader_epoch}, but {actual}",
         metadata={"topicIdPartition": str(tip)},
     )

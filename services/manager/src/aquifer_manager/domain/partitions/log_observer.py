@@ -62,16 +62,16 @@ class LogObserver:
             logger.debug("log_not_observed", topic=tip.topic, partition=tip.partition, error=error)
 
     def _by_address(self) -> dict[str, list[Assignment]]:
-        found: dict[str, list[Assignment]] = defaultdict(list)
+        by_address: dict[str, list[Assignment]] = defaultdict(list)
         for partition in self._registry.partitions():
             assignment = self._registry.observed_leader(partition.topic_id_partition)
             if assignment is not None:
-                found[assignment.address].append(assignment)
-        return found
+                by_address[assignment.address].append(assignment)
+        return by_address
 
     async def _observe_some(self, address: str, assignments: list[Assignment]) -> None:
         """Page through all uncopied segments; a long outage leaves more than one page."""
-        found: dict[TopicIdPartition, LogDescription] = {}
+        described: dict[TopicIdPartition, LogDescription] = {}
         queries = [
             _page(assignment.topic_id_partition, _next_offset(assignment.work.copied_offset))
             for assignment in assignments
@@ -83,12 +83,12 @@ class LogObserver:
                 if log is None:
                     continue
                 tip = log.topic_id_partition
-                found[tip] = _joined(found.get(tip), log)
+                described[tip] = _joined(described.get(tip), log)
                 if len(log.segments) >= _MAX_SEGMENTS:
                     ends_at = max(log.segments[-1].end_offset, log.highest_remote_offset)
                     queries.append(_page(tip, ends_at + 1))
         for assignment in assignments:
-            seen = found.get(assignment.topic_id_partition)
+            seen = described.get(assignment.topic_id_partition)
             if seen is not None and seen.leader_epoch == assignment.leader_epoch:
                 assignment.work.note_observed(seen, self._clock.now_ms())
 

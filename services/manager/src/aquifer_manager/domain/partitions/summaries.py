@@ -44,18 +44,18 @@ class SummaryLookup:
         Raises:
             AquiferError: metadata did not respond.
         """
-        found: set[TopicIdPartition] = set()
+        changed: set[TopicIdPartition] = set()
         if self._summaries is None:
             return set(known)
         versions = iter(known.items())
         while some := list(islice(versions, _PER_CALL)):
             summaries = await self._summaries.partition_summaries(some)
-            found.update(
+            changed.update(
                 tip
                 for (tip, _), summary in zip(some, summaries, strict=True)
                 if summary is not None
             )
-        return found
+        return changed
 
     async def _announce(self, leaders: Sequence[tuple[TopicIdPartition, int]]) -> list[None]:
         epochs: dict[TopicIdPartition, int] = {}

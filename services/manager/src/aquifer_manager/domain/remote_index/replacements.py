@@ -49,7 +49,7 @@ async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPar
 def _cut(rewritten: Sequence[RemoteLogSegmentMetadata], index: RemoteIndex) -> None:
     for segment in rewritten:
         offset = max(segment.start_offset, index.start_offset or 0)
-        found = index.find_by_offset(offset) if offset <= segment.end_offset else None
-        if found is not None and found.metadata.segment_id != segment.segment_id:
+        covered = index.find_by_offset(offset) if offset <= segment.end_offset else None
+        if covered is not None and covered.metadata.segment_id != segment.segment_id:
             index.cut(offset)
             return

@@ -67,13 +67,13 @@ class PartitionDeletions:
         Raises:
             RemoteStorageUnavailableError: metadata does not respond; the next poll finds the same.
         """
-        found = 0
+        count = 0
         async with closing(self._metadata.list_partition_deletions()) as listing:
             async for deletion in listing:
                 self._schedule(_task(deletion.topic_id_partition))
-                found += 1
-        if found:
-            logger.debug("partition_deletions_found", partitions=found)
+                count += 1
+        if count:
+            logger.debug("partition_deletions_found", partitions=count)
 
     async def _mark(self, broker_id: int, tip: TopicIdPartition) -> None:
         step = RemotePartitionDeleteMetadata(

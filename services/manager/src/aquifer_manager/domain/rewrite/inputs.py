@@ -93,7 +93,7 @@ class Inputs:
     async def erased_after(self, stretches: Sequence[Stretch]) -> int:
         """Returns the highest `SegmentRewrite.erased_after` in the manifests of the stretches."""
         compacted = [
-            segment for one in stretches for segment in one.segments if segment.is_compacted
+            segment for stretch in stretches for segment in stretch.segments if segment.is_compacted
         ]
         stored = [(await self._storage.describe_segment(segment)).metadata for segment in compacted]
         return max(

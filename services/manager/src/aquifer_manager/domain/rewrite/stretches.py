@@ -66,22 +66,24 @@ def find_stretches(
     listed: Iterable[RemoteLogSegmentMetadata], log: LogDescription
 ) -> list[Stretch]:
     """Groups segments, ordered by start offset, into the stretches that are released and have records at or above the log start."""
-    found: list[Stretch] = []
+    stretches: list[Stretch] = []
     for segment in listed:
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
             continue
         is_deleted = segment.end_offset < log.log_start_offset
         is_valid = is_deleted or last_offset_in(segment, log.leader_epochs) == segment.end_offset
         stretch = Stretch([segment], segment.start_offset, segment.end_offset + 1, is_valid)
-        if found and found[-1].stop > stretch.start:
-            last = found.pop()
+        if stretches and stretches[-1].stop > stretch.start:
+            last = stretches.pop()
             stop = max(last.stop, stretch.stop)
             stretch = Stretch(
                 [*last.segments, segment], last.start, stop, last.is_in_lineage and is_valid
             )
-        found.append(stretch)
+        stretches.append(stretch)
     return [
-        stretch for stretch in found if log.log_start_offset < stretch.stop <= log.released_offset
+        stretch
+        for stretch in stretches
+        if log.log_start_offset < stretch.stop <= log.released_offset
     ]
 
 

@@ -84,8 +84,8 @@ class Successors:
                 if segment.start_offset >= stop:
                     break
                 if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED and any(
-                    segment.start_offset < one.stop and one.start <= segment.end_offset
-                    for one in wanted
+                    segment.start_offset < offsets.stop and offsets.start <= segment.end_offset
+                    for offsets in wanted
                 ):
                     successors.append(segment)
         return [

@@ -55,8 +55,10 @@ class PausedTasks:
 
     def of(self, tip: TopicIdPartition) -> tuple[TaskPause, ...]:
         """The cached pauses that apply to a partition: its own, its topic's, or both."""
-        found = (self._durable.get(target) or self._held.get(target) for target in (tip, tip.topic))
-        return tuple(pause for pause in found if pause is not None)
+        pauses = (
+            self._durable.get(target) or self._held.get(target) for target in (tip, tip.topic)
+        )
+        return tuple(pause for pause in pauses if pause is not None)
 
     def is_paused(self, tip: TopicIdPartition) -> bool:
         """Whether a partition is paused, according to the cache."""
@@ -140,15 +142,15 @@ class PausedTasks:
         async with self._lock:
             asked_s = self._clock.monotonic_s()
             async with closing(self._metadata.list_task_pauses()) as listing:
-                found = {pause.target: pause async for pause in listing}
-            self._take(found)
+                pauses = {pause.target: pause async for pause in listing}
+            self._take(pauses)
             self._asked_s = asked_s
         return [None] * len(asked)
 
-    def _take(self, found: dict[PauseTarget, TaskPause]) -> None:
-        begun = found.keys() - self._durable.keys()
-        ended = self._durable.keys() - found.keys()
-        self._durable = found
+    def _take(self, pauses: dict[PauseTarget, TaskPause]) -> None:
+        begun = pauses.keys() - self._durable.keys()
+        ended = self._durable.keys() - pauses.keys()
+        self._durable = pauses
         if begun:
             _log("tasks_paused", begun)
         if ended:

@@ -126,8 +126,8 @@ class Scheduler:
 
     def states(self, keys: Iterable[TaskKey]) -> list[TaskState]:
         """States of those tasks that exist."""
-        found = (self._lanes[key.type].state(key) for key in keys if key.type in self._lanes)
-        return [state for state in found if state is not None]
+        states = (self._lanes[key.type].state(key) for key in keys if key.type in self._lanes)
+        return [state for state in states if state is not None]
 
     def all_states(self) -> list[TaskState]:
         return [state for lane in self._lanes.values() for state in lane.states()]

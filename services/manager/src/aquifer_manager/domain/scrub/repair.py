@@ -238,16 +238,16 @@ class ScrubRepair:
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata
     ) -> LogDescription:
         """The leader's log, with all rolled segments up to the end of a remote one."""
-        found: list[RolledSegment] = []
+        rolled: list[RolledSegment] = []
         while True:
             log = await self._logs.describe(
                 assignment,
-                segments_from_offset=found[-1].end_offset + 1 if found else segment.start_offset,
+                segments_from_offset=rolled[-1].end_offset + 1 if rolled else segment.start_offset,
                 max_segments=_LOCAL_SEGMENTS_AT_ONCE,
             )
-            found += log.segments
-            if not log.segments or found[-1].end_offset >= segment.end_offset:
-                return replace(log, segments=tuple(found))
+            rolled += log.segments
+            if not log.segments or rolled[-1].end_offset >= segment.end_offset:
+                return replace(log, segments=tuple(rolled))
 
     async def _is_still_missing(self, segment: RemoteLogSegmentMetadata) -> bool:
         """Whether metadata still has it finished, and the store still does not have it."""

@@ -103,7 +103,9 @@ class ReplacedCopies:
         self, segments: Sequence[RemoteLogSegmentMetadata]
     ) -> list[RemoteLogSegmentMetadata]:
         return [
-            found for segment in segments if (found := await seen_in_store(self._storage, segment))
+            stored
+            for segment in segments
+            if (stored := await seen_in_store(self._storage, segment))
         ]
 
 

@@ -118,32 +118,32 @@ class ScrubTask:
     async def _unlisted(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
         """Stored segments past the grace period that metadata does not list, and whether the list is complete."""
         oldest_ms = expiry_time_ms(self._clock) - self._grace_ms
-        found: list[RemoteLogSegmentMetadata] = []
+        segments: list[RemoteLogSegmentMetadata] = []
         async with closing(unlisted_segments(self._storage, self._metadata, tip)) as unlisted:
             async for segment in unlisted:
                 if segment.event_timestamp_ms > oldest_ms:
                     continue
-                if len(found) == _MAX_FINDINGS:
-                    return found, False
-                found.append(segment)
-        return found, True
+                if len(segments) == _MAX_FINDINGS:
+                    return segments, False
+                segments.append(segment)
+        return segments, True
 
     async def _checked(self, tip: TopicIdPartition, *, deep: bool) -> _Checked:
-        found: list[TaskAction] = []
+        findings: list[TaskAction] = []
         last = await self._last_start_offset(tip)
         async with closing(segment_pages(self._metadata, tip)) as pages:
             async for page in pages:
                 for segment in page:
                     if segment.start_offset > last:
-                        return _Checked(findings=found)
+                        return _Checked(findings=findings)
                     if segment.state is not _FINISHED:
                         continue
-                    if len(found) == _MAX_FINDINGS:
-                        return _Checked(findings=found, to_offset=segment.start_offset - 1)
+                    if len(findings) == _MAX_FINDINGS:
+                        return _Checked(findings=findings, to_offset=segment.start_offset - 1)
                     finding = await self._check(segment, deep=deep)
                     if finding is not None:
-                        found.append(finding)
-        return _Checked(findings=found)
+                        findings.append(finding)
+        return _Checked(findings=findings)
 
     async def _last_start_offset(self, tip: TopicIdPartition) -> int:
         """Returns the start offset of the last listed segment. The scan ends there, since copying may outpace it."""
@@ -178,7 +178,7 @@ class ScrubTask:
         log: LogDescription | None,
         gaps: Sequence[range],
     ) -> list[TaskAction]:
-        found = []
+        findings = []
         for segment in unlisted:
             coverage = coverages.of(segment.segment_id.id)
             reason = await classify_extra(
@@ -190,7 +190,7 @@ class ScrubTask:
                 reason = ExtraReason.MAY_BE_THE_ONLY_COPY
             if reason is not None:
                 remedy = Remedy.REMOVE if reason.proven else Remedy.NONE
-                found.append(
+                findings.append(
                     TaskAction(
                         segment=segment,
                         action=ActionKind.EXTRA,
@@ -199,7 +199,7 @@ class ScrubTask:
                     )
                 )
         # Skip segments deleted since the listing.
-        return [finding for finding in found if await is_stored(self._storage, finding.segment)]
+        return [finding for finding in findings if await is_stored(self._storage, finding.segment)]
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
         try:
