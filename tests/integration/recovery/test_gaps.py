@@ -65,7 +65,9 @@ async def write_three_segments(cluster, topic, options):
     await until_tiered(cluster, topic, end_offset)
     if "coordinator" in options:
         await eventually(
-            lambda: log_of(cluster, topic).journal.copy.known.released_offset == end_offset
+            lambda: (
+                log_of(cluster, topic).journal.followed.journal_bounds.released_offset == end_offset
+            )
         )
 
 

@@ -9,7 +9,8 @@ from functools import wraps
 from unittest.mock import Mock
 
 import pytest
-from aquifer_broker.diskless.messages import ProduceOptions
+from aquifer_broker.cluster.topic_kind import Sequencer
+from aquifer_broker.diskless.committer import ProduceOptions
 from aquifer_broker.diskless.writer import WriteRequest
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_broker.peers.messages import RequestKind
@@ -69,7 +70,7 @@ async def test_tasks_timers_and_futures_do_not_grow_with_the_batches_of_a_reques
     cluster, monkeypatch
 ):
     await cluster.open(2)
-    loop, writer = asyncio.get_running_loop(), cluster.brokers[3].diskless.writer
+    loop, writer = asyncio.get_running_loop(), cluster.brokers[3].diskless.writers[Sequencer.LEADER]
     names = ("create_task", "call_at", "create_future")
     makers = {name: Mock(wraps=getattr(loop, name)) for name in names}
     for name, maker in makers.items():
@@ -89,7 +90,10 @@ async def test_due_file_waits_briefly_for_the_rest_of_a_request(cluster, gap_s, 
     request = WriteRequest(
         connection=0, options=ProduceOptions(True, 9), deadline_s=now_s() + 30, is_arriving=True
     )
-    writer, batch = cluster.brokers[3].diskless.writer, RecordBatch(client_batch())
+    writer, batch = (
+        cluster.brokers[3].diskless.writers[Sequencer.LEADER],
+        RecordBatch(client_batch()),
+    )
     await writer.add(cluster.topic.id_of(0), batch, request)
     await asyncio.sleep(gap_s)
     await writer.add(cluster.topic.id_of(1), batch, request)
@@ -195,7 +199,10 @@ async def test_failed_upload_fails_its_batches_and_their_successors(cluster):
 async def test_stalled_store_bounds_the_buffer_and_acknowledges_nothing(cluster):
     """DL-4, DL-55."""
     await cluster.open(diskless_wal_buffer_bytes="50000")
-    buffer, batch = cluster.brokers[1].diskless.writer.buffer, client_batch(value=bytes(10_000))
+    buffer, batch = (
+        cluster.brokers[1].diskless.writers[Sequencer.LEADER].buffer,
+        client_batch(value=bytes(10_000)),
+    )
     cluster.held.add((1, STORE))
     writes = asyncio.gather(
         *(cluster.write(1, batch, connection=n, timeout_s=5) for n in range(30))

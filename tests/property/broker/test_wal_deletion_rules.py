@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release
+from aquifer_broker.diskless.leader_based import reports
 from aquifer_broker.log.append import appender
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.peers.messages import RequestKind
@@ -105,10 +106,10 @@ async def _trust_local_offsets(log, _metadata):
 RULES = {
     "W1": (late_commit, appender, "check_above_floor", lambda *_: None),
     "W2": (late_commit_to_new_leader, ClusterView, "apply", _floor_misses_broker_2),
-    "W3": (former_leader_returns, release, "has_passed_barrier", lambda _: True),
+    "W3": (former_leader_returns, reports, "has_passed_barrier", lambda _: True),
     "W3-outside-isr": (
         former_leader_wins_log_comparison,
-        release,
+        reports,
         "has_passed_barrier",
         lambda partition: partition.is_epoch_established,
     ),

@@ -119,7 +119,7 @@ async def _serve(config: BrokerConfig) -> None:
         if not serving and not asked:
             starting.cancel()
         if asked:
-            node.hurry.set()
+            node.skip_grace.set()
         asked = True
         node.stopping.set()
 

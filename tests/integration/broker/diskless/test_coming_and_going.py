@@ -9,8 +9,9 @@ from datetime import timedelta
 
 import pytest
 from aquifer_admin.health.replicas import withdrawal_findings
-from aquifer_broker.app import farewell
+from aquifer_broker.app import drain_clients
 from aquifer_broker.cluster.predecessor import end_predecessors
+from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.diskless import store, withdrawal, writer
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.versions import ApiKey
@@ -60,7 +61,7 @@ async def cluster(tmp_path, metadata_dsn, monkeypatch):
             yield cluster
         finally:
             for node in cluster.nodes.values():
-                node.hurry.set()
+                node.skip_grace.set()
 
 
 def homes(cluster):
@@ -87,7 +88,10 @@ async def until_written(topic):
 
 
 def cut_from_coordinator(monkeypatch, node):
-    client, call = node.services.coordinated_wal._committer._client, CoordinatorClient._call
+    client, call = (
+        node.services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer._client,
+        CoordinatorClient._call,
+    )
 
     async def fail_there(self, *arguments, **options):
         if self is client:
@@ -111,7 +115,7 @@ async def test_a_broker_that_is_cut_off_withdraws_and_returns(cluster, monkeypat
         else:
             cut_from_coordinator(patch, b)
         assert await write(cut) in (MOVED, ErrorCode.request_timed_out)
-        await eventually(lambda: b.view.is_aside and homes(cluster) == {a.config.node_id})
+        await eventually(lambda: b.view.is_draining and homes(cluster) == {a.config.node_id})
 
         assert await write(cut) is (await cut.fetch(0)).error_code is MOVED
         await until_written(healthy)
@@ -175,12 +179,12 @@ async def test_a_broker_without_metadata_refuses_clients_once_the_others_have_go
         return await write(await at(cluster, "c")) is OK
 
     await eventually(is_written, interval_s=0.2)
-    c.hurry.set()
+    c.skip_grace.set()
     await cluster.stop("c")
 
 
 async def test_a_stopping_broker_sends_every_kind_of_client_away(cluster, monkeypatch):
-    monkeypatch.setattr(farewell, "_ANSWERING_S", 600)
+    monkeypatch.setattr(drain_clients, "_ANSWERING_S", 600)
     a, b = cluster.nodes.values()
     producer, reader, quiet = [await at(cluster, "b") for _ in range(3)]
     await until_written(producer)
@@ -200,7 +204,7 @@ async def test_a_stopping_broker_sends_every_kind_of_client_away(cluster, monkey
         known = await wire.ask(ApiKey.METADATA, 7, {"topics": None})
         assert await write(WireTopic(wire, "t", producer.topic_id)) is MOVED
     assert [each.node_id for each in known.brokers] == [known.controller_id] == [a.config.node_id]
-    b.hurry.set()
+    b.skip_grace.set()
     await stopping
 
 

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 import pytest_asyncio
 from aquifer_broker.diskless import telemetry, upkeep
-from aquifer_broker.diskless.coordinated import copies
+from aquifer_broker.diskless.coordinated import followed_logs
 from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_client.journal.coordinator import CoordinatorClient
@@ -113,7 +113,10 @@ class Topic:
         """Waits until the journal has given up the entries below an offset."""
 
         def is_released():
-            return copy_of(self._cluster, self.home, self.name).known.released_offset >= offset
+            return (
+                copy_of(self._cluster, self.home, self.name).journal_bounds.released_offset
+                >= offset
+            )
 
         await eventually(is_released)
 
@@ -144,11 +147,11 @@ async def topic(cluster):
 
 
 def keeper(cluster, node_id):
-    return cluster.nodes[node_id].services.partitions.catch_up_copies.__self__
+    return cluster.nodes[node_id].services.partitions.catch_up_tails.__self__
 
 
 def copy_of(cluster, node_id, name):
-    found = keeper(cluster, node_id)._copies.values()
+    found = keeper(cluster, node_id)._logs.values()
     return next(each for each in found if each.log.topic_id_partition.topic == name)
 
 
@@ -158,11 +161,11 @@ def updates_flow(monkeypatch):
     event = asyncio.Event()
     event.set()
 
-    async def apply(self, *args, apply=copies.Copies._apply_all):
+    async def apply(self, *args, apply=followed_logs.FollowedLogs._apply_all):
         await event.wait()
         await apply(self, *args)
 
-    monkeypatch.setattr(copies.Copies, "_apply_all", apply)
+    monkeypatch.setattr(followed_logs.FollowedLogs, "_apply_all", apply)
     yield event
     event.set()
 
@@ -264,7 +267,7 @@ async def test_a_fetch_waits_for_what_its_broker_acknowledged_but_not_forever(
 ):
     home, _ = await topic.create()
     await write(home, 2)
-    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 60)
+    monkeypatch.setattr(followed_logs, "_ACKNOWLEDGED_S", 60)
     assert (await home.fetch(0)).high_watermark == 2
     updates_flow.clear()
     await write(home, 3)
@@ -273,7 +276,7 @@ async def test_a_fetch_waits_for_what_its_broker_acknowledged_but_not_forever(
     updates_flow.set()
     assert (await fetch).high_watermark == 5
 
-    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 0.01)
+    monkeypatch.setattr(followed_logs, "_ACKNOWLEDGED_S", 0.01)
     updates_flow.clear()
     await write(home, 1)
     assert (await home.fetch(0)).high_watermark == 5
@@ -282,7 +285,7 @@ async def test_a_fetch_waits_for_what_its_broker_acknowledged_but_not_forever(
 async def test_a_session_opens_a_copy_and_waits_for_what_its_broker_acknowledged(
     topic, updates_flow, monkeypatch
 ):
-    monkeypatch.setattr(copies, "_ACKNOWLEDGED_S", 60)
+    monkeypatch.setattr(followed_logs, "_ACKNOWLEDGED_S", 60)
     home, guest = await topic.create()
     consumer = SessionConsumer(guest.wire, topic.name)
     assert await consumer.fetch({0: 0}) == {0: (0, [])}
@@ -306,7 +309,7 @@ async def test_a_request_for_many_partitions_asks_the_coordinator_once(topic, mo
         return await sync(self, keys, **options)
 
     monkeypatch.setattr(CoordinatorClient, "sync", sync)
-    monkeypatch.setattr(copies, "_CATCH_UP_S", 50)
+    monkeypatch.setattr(followed_logs, "_CATCH_UP_S", 50)
     partitions = [{"partition_index": each, "timestamp": LATEST} for each in range(13)]
     request = {"replica_id": -1, "topics": [{"name": topic.name, "partitions": partitions}]}
     [listed] = (await guest.wire.ask(ApiKey.LIST_OFFSETS, 1, request)).topics
@@ -397,7 +400,7 @@ async def test_delete_records_is_not_answered_before_the_journal_has_it(topic, m
     home, _ = await topic.create()
     await write(home, 2)
     with monkeypatch.context() as patch:
-        patch.setattr(copies.Copy, "proposal", lambda _: None)
+        patch.setattr(followed_logs.FollowedLog, "proposal", lambda _: None)
         deletion = await waiting(settled(partial(home.delete_records, 1)))
         assert topic.copy(topic.home).log.log_start_offset == 0
     assert (await deletion).low_watermark == 1
@@ -591,13 +594,13 @@ async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
     copy, errors = topic.copy(topic.guest), []
     monkeypatch.setattr(telemetry, "READ_ERRORS", SimpleNamespace(add=lambda *a: errors.append(a)))
     source, [segment] = copy.log.diskless.source, copy.log.diskless.segments
-    cluster.nodes[topic.guest].services.partitions.discard_copy(copy, reopen=False)
+    cluster.nodes[topic.guest].services.partitions.discard_tail(copy, reopen=False)
     await eventually(lambda: not copy.log.is_online)
 
     async def read(*_):
         raise UnavailableError("the connection is closed")
 
-    monkeypatch.setattr(source._shared.downloads, "_read", read)
+    monkeypatch.setattr(source._downloads, "_read", read)
     with pytest.raises(NotLeaderError):
         await source.read(segment, range(1))
     assert not errors
@@ -637,7 +640,7 @@ async def test_copies_have_no_files_and_idle_ones_go(cluster, topic, monkeypatch
     assert not [found for each in log_dirs for found in each.rglob(f"{topic.name}-*")]
 
     with monkeypatch.context() as patch:
-        patch.setattr(copies, "_IDLE_S", 0)
+        patch.setattr(followed_logs, "_IDLE_S", 0)
         await eventually(lambda: topic.copy(topic.guest) is None)
     assert topic.copy(topic.home).is_leader
     assert await base_offsets(guest, 0) == [0]
@@ -650,11 +653,11 @@ async def test_a_tail_past_its_bound_reads_the_journal_again(
     """Tiering waits for the mirror, which is held up here."""
     mirrored = asyncio.Event()
 
-    async def await_mirror(self, copy, await_mirror=copies.Copies.await_mirror):
+    async def await_mirror(self, copy, await_mirror=followed_logs.FollowedLogs.await_mirror):
         await mirrored.wait()
         await await_mirror(self, copy)
 
-    monkeypatch.setattr(copies.Copies, "await_mirror", await_mirror)
+    monkeypatch.setattr(followed_logs.FollowedLogs, "await_mirror", await_mirror)
     monkeypatch.setattr(upkeep, "_MAX_ROLLED_BATCHES", 0)
     monkeypatch.setattr(upkeep, "_IN_USE_MS", 0)
     home, guest = await topic.create()
@@ -700,13 +703,13 @@ async def test_a_copy_with_records_that_the_journal_lacks_is_discarded(
     copy = copy_of(cluster, topic.guest, topic.name)
     lost = Marker(1, 0, START_MS, 8, 0, 0, commit=True).encode()
     await cluster.stop_coordinator()
-    copy.apply(Update(copy.key, -1, copy.known, 2, lost))
+    copy.apply(Update(copy.key, -1, copy.journal_bounds, 2, lost))
     keeper(cluster, topic.guest)._paused.add(copy)
     await cluster.start_coordinator()
     await offset(home, LATEST)
     for _ in range(2 * journal_grows):
         await write(home)
-    await eventually(lambda: copy._is_doubted)
+    await eventually(lambda: copy._is_unverified)
     keeper(cluster, topic.guest)._paused.remove(copy)
 
     end = 3 if journal_grows else 1

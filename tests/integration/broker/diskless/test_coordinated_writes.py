@@ -10,13 +10,14 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.coordinated import committer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinated_markers import Journal
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient as TransactionClient
 from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_coordinator.domain.sequencer import Sequencer
+from aquifer_coordinator.domain import sequencer
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_standalone.kafka.tools import KafkaTools
@@ -36,8 +37,10 @@ COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 @pytest.fixture
 async def cluster(coordinated_cluster, monkeypatch):
     """With the coordinated topic `t`, and `probes` by broker id. A stalled machine is no outage, and no file gets too old."""
-    advance = Sequencer.advance
-    monkeypatch.setattr(Sequencer, "advance", lambda self, epoch, _: advance(self, epoch, -1))
+    advance = sequencer.Sequencer.advance
+    monkeypatch.setattr(
+        sequencer.Sequencer, "advance", lambda self, epoch, _: advance(self, epoch, -1)
+    )
     monkeypatch.setattr(committer, "_PATIENCE_S", 600)
     monkeypatch.setattr(committer, "_GAP_WAIT_S", 0.1)
     cluster = coordinated_cluster
@@ -297,10 +300,21 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
 
     monkeypatch.setattr(CoordinatorClient, "commit", lose_response)
     in_doubt = asyncio.create_task(probe.produce(None, "t", batch(b"once")))
-    await eventually(lambda: cluster.nodes[1].services.coordinated_wal._committer.is_failing)
+    await eventually(
+        lambda: (
+            cluster.nodes[1].services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer.is_failing
+        )
+    )
     held = asyncio.create_task(probe.produce(None, "t", batch(b"held", 0, producer_id=8)))
     await eventually(
-        lambda: len(cluster.nodes[1].services.coordinated_wal._committer._pending) == 2
+        lambda: (
+            len(
+                cluster.nodes[1]
+                .services.wal_writers[Sequencer.BATCH_COORDINATOR]
+                ._committer._pending
+            )
+            == 2
+        )
     )
     monkeypatch.setattr(committer, "_PATIENCE_S", 0)
     assert (await probe.produce(None, "t", batch(b"no", 0))).error_code.retriable
@@ -352,5 +366,8 @@ async def test_only_a_transaction_without_a_coordinator_hangs_and_kafkas_tool_ab
 async def test_the_buffer_gauge_counts_both_kinds_of_topics(cluster, monkeypatch):
     values, services = [], cluster.any.services
     monkeypatch.setattr(telemetry, "BUFFER_BYTES", SimpleNamespace(set=values.append))
-    async with services.wal.buffer.hold(1000), services.coordinated_wal.buffer.hold(20):
+    async with (
+        services.wal_writers[Sequencer.LEADER].buffer.hold(1000),
+        services.wal_writers[Sequencer.BATCH_COORDINATOR].buffer.hold(20),
+    ):
         await eventually(lambda: 1020 in values)

@@ -9,6 +9,7 @@ from itertools import takewhile
 
 import confluent_kafka
 import pytest
+from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, coordinates_of, is_placeholder
@@ -42,7 +43,7 @@ def with_brokers(count):
 @pytest.fixture
 def store_responds(cluster, monkeypatch):
     """Uploads of broker 1 wait for this event."""
-    store, event = cluster.nodes[1].services.wal._store, asyncio.Event()
+    store, event = cluster.nodes[1].services.wal_writers[Sequencer.LEADER]._store, asyncio.Event()
 
     async def held_put(*args, put=store.put):
         await event.wait()
@@ -206,7 +207,7 @@ async def test_a_connection_has_many_small_requests_in_flight_up_to_a_limit(
 ):
     monkeypatch.setattr("aquifer_broker.protocol.server.MAX_PENDING_WEIGHT", 150)
     topic = await cluster.create(1, diskless_enable="true")
-    buffer = cluster.nodes[1].services.wal.buffer
+    buffer = cluster.nodes[1].services.wal_writers[Sequencer.LEADER].buffer
     await send_produce(topic, client_batch())
     per_batch = await eventually(lambda: buffer.used)
     for _ in range(199):
@@ -235,7 +236,7 @@ async def test_classic_batch_waits_for_the_connections_diskless_batches(cluster,
     """DL-50."""
     topic = await cluster.create(1, diskless_enable="true")
     await send_produce(topic, client_batch())
-    await eventually(lambda: cluster.nodes[1].services.wal.buffer.used)
+    await eventually(lambda: cluster.nodes[1].services.wal_writers[Sequencer.LEADER].buffer.used)
     admin = await cluster.connect(1)
     await cluster.alter("diskless.enable", "false")
     await send_produce(topic, client_batch())

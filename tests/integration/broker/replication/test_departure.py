@@ -23,7 +23,7 @@ async def cluster(tmp_path, metadata_server):
     made = NodeCluster(tmp_path, metadata_server.port)
     yield made
     for node in made.nodes.values():
-        node.hurry.set()
+        node.skip_grace.set()
     await asyncio.gather(*map(made.stop, list(made.nodes)))
 
 
@@ -56,7 +56,7 @@ async def stopping(cluster, *node_ids):
         yield tasks
     finally:
         for node in nodes:
-            node.hurry.set()
+            node.skip_grace.set()
         await asyncio.gather(*tasks)
 
 

@@ -14,7 +14,7 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_broker.log.trash_keeper import TopicFates
 
 _DEADLINE_S: Final = 10.0
-_IDS_A_CALL: Final = 5_000
+_IDS_PER_CALL: Final = 5_000
 
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:
@@ -22,8 +22,8 @@ async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> Topic
     stub, texts = TrashServiceStub(channel), list(map(str, topic_ids))
     kept: set[KafkaUuid] = set()
     gone: set[KafkaUuid] = set()
-    for start in range(0, len(texts), _IDS_A_CALL):
-        request = pb.GetTopicFatesRequest(topic_ids=texts[start : start + _IDS_A_CALL])
+    for start in range(0, len(texts), _IDS_PER_CALL):
+        request = pb.GetTopicFatesRequest(topic_ids=texts[start : start + _IDS_PER_CALL])
         try:
             response = await call_unary(stub.GetTopicFates, request, deadline_s=_DEADLINE_S)
         except AquiferError as error:

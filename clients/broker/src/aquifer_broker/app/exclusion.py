@@ -11,7 +11,6 @@ from aquifer_core.errors import UnavailableError
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.zones import has_coordinated_topics
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.protocol.versions import ApiKey
@@ -43,6 +42,7 @@ class Exclusion:
         servers: Collection[KafkaServer],
         peer: Callable[[int, str], Peer],
         is_lease_overdue: Callable[[], bool],
+        has_homes: Callable[[], bool],
     ) -> None:
         self.is_active = False
         self.loop = SupervisedLoop("exclusion", self._review, interval_s=_INTERVAL_S)
@@ -51,13 +51,12 @@ class Exclusion:
         self._servers = servers
         self._peer = peer
         self._is_lease_overdue = is_lease_overdue
+        self._has_homes = has_homes
 
     async def _review(self) -> None:
         if not self._is_lease_overdue():
             self.is_active = False
-        elif (
-            not self.is_active and has_coordinated_topics(self._view) and await self._is_unlisted()
-        ):
+        elif not self.is_active and self._has_homes() and await self._is_unlisted():
             self.is_active = True
             logger.error(
                 "broker_excluded",

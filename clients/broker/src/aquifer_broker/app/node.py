@@ -37,9 +37,9 @@ from aquifer_rpc.clock_check import ClockCheck
 
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
+from aquifer_broker.app.drain_clients import send_clients_away
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.exclusion import Exclusion
-from aquifer_broker.app.farewell import send_clients_away
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
@@ -48,6 +48,7 @@ from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.predecessor import end_predecessors
 from aquifer_broker.cluster.recovery import DATABASE_REPLACED, report_local_logs
 from aquifer_broker.cluster.rejoining import Rejoining
+from aquifer_broker.cluster.topic_kind import has_coordinated_topics, kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
@@ -65,7 +66,6 @@ from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.replication.departure import DEPARTURE_FEATURE
-from aquifer_broker.replication.hosted_partitions import opens_on_demand
 from aquifer_broker.security.components import Security
 
 logger = structlog.get_logger(__name__)
@@ -81,7 +81,7 @@ class BrokerNode:
     `failed_scratch` when a stateless broker has lost a log dir. Entering gives a stateless broker's
     `config` its id and log dirs.
 
-    Shutdown order: wait until the ISRs can spare it (unless `hurry` is set), unregister (which moves
+    Shutdown order: wait until the ISRs can spare it (unless `skip_grace` is set), unregister (which moves
     leadership), send clients away, drain connections, close logs, close the metadata link.
     """
 
@@ -99,7 +99,7 @@ class BrokerNode:
         self.view = ClusterView(self._incarnation)
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
-        self.hurry = asyncio.Event()
+        self.skip_grace = asyncio.Event()
         self.superseded = False
         self.database_replaced = False
         self.database_problem = DATABASE_REPLACED
@@ -207,9 +207,10 @@ class BrokerNode:
             send_clients_away,
             self.view,
             [server for name, server in self.servers.items() if name != INTER_BROKER_ENDPOINT],
-            self.hurry,
+            self.skip_grace,
             node_id=self.config.node_id,
             is_stateless=self.config.is_stateless,
+            has_homes=partial(has_coordinated_topics, self.view),
         )
         starting.push_async_callback(self._await_handover)
         lease = await enter(
@@ -225,7 +226,7 @@ class BrokerNode:
         await self._await_registration(starting, lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
-        starting.push_async_callback(components.departure.wait, self.hurry)
+        starting.push_async_callback(components.departure.wait, self.skip_grace)
         logger.info(
             "broker_ready",
             node_id=self.config.node_id,
@@ -270,6 +271,7 @@ class BrokerNode:
             servers=self.servers.values(),
             peer=components.services.peers.peer,
             is_lease_overdue=lease.is_overdue,
+            has_homes=partial(has_coordinated_topics, self.view),
         )
         await starting.enter_async_context(self._exclusion.loop)
 
@@ -281,7 +283,7 @@ class BrokerNode:
 
         def handed_over() -> bool:
             return self.view.broker_epoch < 0 or not any(
-                len(info.isr) > 1 or opens_on_demand(topic)
+                len(info.isr) > 1 or not kind_of(topic.configs).is_replicated
                 for topic, info in self.view.partitions()
                 if info.leader == self.config.node_id
             )
@@ -321,7 +323,7 @@ class BrokerNode:
         if self._start_up is not None and not self.database_replaced:
             self._start_up.reschedule(0)  # it would wait for the metadata service forever
         self.database_replaced = True
-        self.hurry.set()
+        self.skip_grace.set()
         self.stopping.set()
 
     def _stop_on_failure_of(self, logs: LogManager) -> None:
@@ -336,7 +338,7 @@ class BrokerNode:
 
     def _superseded(self) -> None:
         self.superseded = True
-        self.hurry.set()
+        self.skip_grace.set()
         self.stopping.set()
 
     async def _await_registration(
@@ -405,7 +407,7 @@ class BrokerNode:
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)
-                    if components.services.coordinated_wal
+                    if components.services.wal_writers
                     else ()
                 ),
                 # Its partitions have homes too.

@@ -99,7 +99,7 @@ async def start_read_replica(
     )
     running.push_async_callback(partitions.close)
     await enter(partitions.loop)
-    base.partitions.catch_up_copies = partitions.catch_up
+    base.partitions.catch_up_tails = partitions.catch_up
     # It offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))

@@ -18,16 +18,16 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.app.same_cluster import require_same_cluster
 from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient
+from aquifer_broker.cluster.topic_kind import Sequencer, has_coordinated_topics
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.components import CoordinatedPorts, DisklessComponents
-from aquifer_broker.diskless.messages import Commit
+from aquifer_broker.diskless.leader_based.messages import CommitRequest
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.storage_probe import probe_storage
 from aquifer_broker.diskless.store import PatientStore, connect_store
-from aquifer_broker.diskless.withdrawal import Need, Withdrawal
-from aquifer_broker.diskless.zones import has_coordinated_topics
+from aquifer_broker.diskless.withdrawal import Dependency, Withdrawal
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
@@ -103,13 +103,12 @@ class RemoteStorage:
             clock=base.clock,
         )
         await running.enter_async_context(conversions)
-        storage = Need(
+        stores = {Sequencer.LEADER: store, Sequencer.BATCH_COORDINATOR: coordinated_store}
+        storage = Dependency(
             lambda: store.is_troubled or coordinated_store.is_troubled,
-            partial(
-                probe_storage, node_id, view, leader_based=store, coordinated=coordinated_store
-            ),
+            partial(probe_storage, node_id, view, stores),
         )
-        coordinator = Need(diskless.misses_coordinator, partial(client.commit, (), {}))
+        coordinator = Dependency(diskless.misses_coordinator, partial(client.commit, (), {}))
         withdrawal = Withdrawal(
             {
                 "storage service": storage,
@@ -119,13 +118,13 @@ class RemoteStorage:
             node_id=node_id,
             view=view,
             peer=peers.peer,
-            on_aside=diskless.give_up,
+            on_draining=diskless.give_up,
         )
         peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
         return diskless, withdrawal
 
 
-def _log_dirs(base: Foundation) -> Need:
+def _log_dirs(base: Foundation) -> Dependency:
     """Copies of coordinated partitions need one that works."""
 
     def have_failed() -> bool:
@@ -136,7 +135,7 @@ def _log_dirs(base: Foundation) -> Need:
         if have_failed():
             raise UnavailableError("all have failed; repair them and restart the broker")
 
-    return Need(have_failed, probe)
+    return Dependency(have_failed, probe)
 
 
 async def _connect_coordinator(
@@ -242,7 +241,7 @@ async def _checked_metadata_topic(base: Foundation, channel: Channel) -> Metadat
 
 
 async def _append_placeholder(
-    appender: VerifyingAppender, partition: Replica, commit: Commit
+    appender: VerifyingAppender, partition: Replica, commit: CommitRequest
 ) -> AppendInfo:
     """A diskless batch passes the same checks at its leader as a classic one."""
     return await appender.append(

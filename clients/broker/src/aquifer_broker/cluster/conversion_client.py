@@ -18,7 +18,7 @@ from aquifer_rpc.convert.journal import logs_to_pb
 
 _DEADLINE_S: Final = 10.0
 _HAND_OVER_S: Final = 5.0
-_REPORTS_A_CALL: Final = 500
+_REPORTS_PER_CALL: Final = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,8 +44,8 @@ class ConversionClient:
 
     async def report(self, reports: Sequence[Progress]) -> None:
         """Idempotent."""
-        for start in range(0, len(reports), _REPORTS_A_CALL):
-            parts = self._parts(reports[start : start + _REPORTS_A_CALL])
+        for start in range(0, len(reports), _REPORTS_PER_CALL):
+            parts = self._parts(reports[start : start + _REPORTS_PER_CALL])
             await call_upload(self._stub.ReportConversions, parts, deadline_s=_DEADLINE_S)
 
     async def _parts(

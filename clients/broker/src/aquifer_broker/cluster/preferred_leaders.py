@@ -10,7 +10,7 @@ _BATCH_SIZE: Final = 1_000
 
 async def reclaim_leadership(node_id: int, view: ClusterView, metadata: ClusterMetadata) -> None:
     """Requests elections wherever this broker is the preferred replica, in sync, and not the leader."""
-    if view.is_aside:
+    if view.is_draining:
         return
     partitions = [
         (topic.name, info.partition)

@@ -2,9 +2,9 @@
 
 import structlog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 
 logger = structlog.get_logger(__name__)
@@ -43,7 +43,7 @@ class Rejoining:
             self._missing = [
                 (topic.topic_id, info.partition)
                 for topic, info in view.partitions()
-                if self._is_missing_from(info) and not is_coordinated(topic.configs)
+                if self._is_missing_from(info) and kind_of(topic.configs).is_replicated
             ]
         missing = {
             (topic_id, number): info

@@ -43,7 +43,7 @@ class ClusterView:
         broker_epoch: Of this process's registration. It is -1 until the view contains it, and
             until then the roles in the view are those of the previous process.
         is_replaced: Whether another process has registered with this one's id since it did.
-        is_aside: Whether this process has withdrawn or left, and others serve diskless topics instead.
+        is_draining: Whether this process has withdrawn or left, and others serve diskless topics instead.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
     """
@@ -53,7 +53,7 @@ class ClusterView:
         self._incarnation = incarnation
         self.broker_epoch = -1
         self.is_replaced = False
-        self.is_aside = False
+        self.is_draining = False
         self.version = 0
         self.wal_epoch = 0
         self.wal_floor = -1
@@ -202,7 +202,7 @@ class ClusterView:
             self.broker_epoch = next((broker.broker_epoch for broker in own), -1)
             self.is_replaced = has_registered and self.broker_epoch < 0
             others = {broker.incarnation for broker in serving(brokers.values(), coordinated=False)}
-            self.is_aside = (
+            self.is_draining = (
                 self.broker_epoch >= 0 and bool(others) and self._incarnation not in others
             )
         return changed

@@ -2,9 +2,9 @@
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final, Self
@@ -18,16 +18,17 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release, telemetry
-from aquifer_broker.diskless.committer import LeaderCommitter
 from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
-from aquifer_broker.diskless.coordinated.copies import Copies
-from aquifer_broker.diskless.leader import Append, CommitHandler
-from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.coordinated.followed_logs import FollowedLogs
+from aquifer_broker.diskless.leader_based import reports
+from aquifer_broker.diskless.leader_based.components import LeaderBasedComponents, Register
+from aquifer_broker.diskless.leader_based.leader import Append
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_broker.diskless.reads.materialiser import Materialiser, MaterialiserResources
+from aquifer_broker.diskless.reads.materialiser import Materialiser
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.upkeep import SegmentUpkeep
@@ -37,8 +38,6 @@ from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import Peer
-from aquifer_broker.peers.dispatch import PeerHandler
-from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.follower import RemoteBootstrap
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.replication.partition import Partition
@@ -51,11 +50,7 @@ _CACHE_DIRECTORY: Final = "diskless.cache"
 _COPIES_DIRECTORY: Final = "diskless.copies"
 _INTERVAL_S: Final = 1.0
 _DRAIN_S: Final = 2.0
-_REGISTER_DELAY_S: Final = 0.1
 _MAX_REFRESHES: Final = 8
-
-Register = Callable[[WalFileId, int, Sequence[TopicIdPartition]], Awaitable[None]]
-"""Tells the WAL File Manager of a file, with its size and partitions."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,10 +63,11 @@ class CoordinatedPorts:
 
 
 class DisklessComponents:
-    """An async context manager.
+    """The WAL writers, cache and background loops of a broker, as an async context manager.
 
     Attributes:
         peer_handlers: To be served on the inter-broker listener.
+        writers: The WAL writer for each sequencer. Their files are in different stores.
     """
 
     def __init__(
@@ -90,73 +86,60 @@ class DisklessComponents:
         register: Register,
         coordinated: CoordinatedPorts | None = None,
     ) -> None:
-        self._node_id = node_id
         self._view = view
         self._logs = logs
         self._partitions = partitions
-        self._peer = peer
-        self._register = register
+        self._metadata = metadata
         self._refreshes = asyncio.Semaphore(_MAX_REFRESHES)
         self._running = AsyncExitStack()
-        tasks = TaskOwner(lambda error: logger.error("diskless_task_failed", exc_info=error))
+        self._tasks = tasks = TaskOwner(
+            lambda error: logger.error("diskless_task_failed", exc_info=error)
+        )
         self.cache = WalCache(self._cache_directories()[0], settings.cache_bytes)
-        self._shared = MaterialiserResources(
-            downloads=WalDownloads(store, self.cache, tasks),
-            cache=self.cache,
-            metadata=metadata,
-            tasks=tasks,
-        )
-        committer = LeaderCommitter(
-            view, Outbox(partial(self._send, RequestKind.COMMIT_BATCHES), tasks)
-        )
-        results = Outbox(partial(self._send, RequestKind.COMMIT_RESULTS), tasks)
-        self.peer_handlers: dict[RequestKind, PeerHandler] = {
-            RequestKind.COMMIT_BATCHES: CommitHandler(
-                view, partitions, append, results, tasks=tasks, downloads=self._shared.downloads
-            ).receive,
-            RequestKind.COMMIT_RESULTS: committer.receive,
-        }
-        self.writer = WalWriter(
-            settings,
+        new_writer = partial(WalWriter, settings, node_id=node_id, view=view, tasks=tasks)
+        downloads = WalDownloads(store, self.cache, tasks)
+        self._downloads = dict.fromkeys(Sequencer, downloads)
+        self._leader_based = LeaderBasedComponents(
             node_id=node_id,
             view=view,
-            store=store,
-            committer=committer,
+            partitions=partitions,
+            peer=peer,
+            append=append,
+            register=register,
             tasks=tasks,
-            on_stored=self._on_stored,
+            downloads=downloads,
         )
-        self.coordinated_writer: WalWriter | None = None
-        self._coordinated = self._shared
-        self._copies: Copies | None = None
+        self.peer_handlers = self._leader_based.peer_handlers
+        self.writers = {
+            Sequencer.LEADER: new_writer(
+                store=store, committer=self._leader_based.committer, on_stored=self._register
+            )
+        }
+        self._followed: FollowedLogs | None = None
         self._committer: CoordinatorCommitter | None = None
         if coordinated is not None:
-            downloads = WalDownloads(coordinated.store, self.cache, tasks)
-            self._coordinated = replace(self._shared, downloads=downloads)
-            self._copies = Copies(
-                coordinated.client, partitions, coordinated.bootstrap, tasks, downloads
+            client, downloads = (
+                coordinated.client,
+                WalDownloads(coordinated.store, self.cache, tasks),
             )
-            self._committer = CoordinatorCommitter(
-                coordinated.client, tasks, self._copies.note_acknowledged
+            self._followed = FollowedLogs(
+                client, partitions, coordinated.bootstrap, tasks, downloads
             )
-            self.coordinated_writer = WalWriter(
-                settings,
-                node_id=node_id,
-                view=view,
-                store=coordinated.store,
-                committer=self._committer,
-                tasks=tasks,
-                on_stored=self._remember,
+            self._committer = CoordinatorCommitter(client, tasks, self._followed.note_acknowledged)
+            self._downloads[Sequencer.BATCH_COORDINATOR] = downloads
+            self.writers[Sequencer.BATCH_COORDINATOR] = new_writer(
+                store=coordinated.store, committer=self._committer, on_stored=self._remember
             )
         self._upkeep = SegmentUpkeep(settings.segment_ms, view, self.cache, clock)
         self._retained_epoch = -1
         self._upkeeps, self._releases = Sweeps(), Sweeps()
-        self._writers = list(filter(None, (self.writer, self.coordinated_writer)))
+        self._writers = list(self.writers.values())
         self.windows = ProducerWindows(settings, self._writers, clock)
 
     async def __aenter__(self) -> Self:
         await self._delete_cache()
         self._running.push_async_callback(self._delete_cache)
-        self._running.push_async_callback(self._shared.tasks.close)
+        self._running.push_async_callback(self._tasks.close)
         for writer in self._writers:
             self._running.push_async_callback(writer.close, _DRAIN_S)
         self._logs.on_log_dir_offline(self._move_cache)
@@ -168,7 +151,7 @@ class DisklessComponents:
             await self._running.enter_async_context(
                 SupervisedLoop(name, run, interval_s=_INTERVAL_S)
             )
-        for loop in self._copies.loops if self._copies else ():
+        for loop in self._followed.loops if self._followed else ():
             await self._running.enter_async_context(loop)
         return self
 
@@ -176,13 +159,11 @@ class DisklessComponents:
         await self._running.aclose()
 
     def misses_coordinator(self) -> bool:
-        """Whether the latest commit or update of the copies has failed."""
-        return (self._committer is not None and self._committer.is_failing) or (
-            self._copies is not None and self._copies.is_failing
-        )
+        """Whether the latest request to the batch coordinator, to commit or to follow logs, has failed."""
+        return any(part and part.is_failing for part in (self._committer, self._followed))
 
     def give_up(self, cause: str) -> None:
-        """See `WalWriter.give_up`."""
+        """Fails all batches without a result, so that their producers turn to another broker."""
         for writer in self._writers:
             writer.give_up(cause)
 
@@ -194,31 +175,24 @@ class DisklessComponents:
         )
         led = [leader for leader in found if isinstance(leader, Replica)]
         await self._refresh(
-            replica.log for replica in led if release.has_unrecorded_deletion(replica.log)
+            replica.log for replica in led if reports.has_unrecorded_deletion(replica.log)
         )
-        reports = []
+        made = []
         for partition in led:
             try:
-                if (report := release.report(partition, self._view.wal_floor)) is not None:
-                    reports.append(report)
+                if (report := reports.report(partition, self._view.wal_floor)) is not None:
+                    made.append(report)
             except AquiferError as error:
                 logger.error("wal_report_failed", error=str(error))
             await asyncio.sleep(0)
-        return reports
+        return made
 
     def _attach(self, partition: Partition) -> None:
-        if partition.log.diskless.source is None:
-            shared = self._coordinated if partition.log.config.is_coordinated else self._shared
-            partition.log.diskless.source = Materialiser(partition.log, shared)
-
-    async def _send(self, kind: RequestKind, broker_id: int, payload: bytes) -> None:
-        if kind is RequestKind.COMMIT_BATCHES:
-            telemetry.COMMIT_REQUESTS.add(1)
-        if broker_id == self._node_id:
-            await self.peer_handlers[kind](broker_id, memoryview(payload))
-        else:
-            telemetry.COMMIT_BYTES.add(len(payload))
-            await self._peer(broker_id, "diskless commits").call(kind, payload)
+        if (log := partition.log).diskless.source is None:
+            downloads = self._downloads[kind_of_log(log).sequencer]
+            log.diskless.source = Materialiser(
+                log, downloads, self.cache, self._metadata, self._tasks
+            )
 
     def _remember(self, file: WalFileId, sections: Sequence[WalSection]) -> int:
         """Gives an upload to the cache, and returns its size."""
@@ -226,18 +200,8 @@ class DisklessComponents:
         self.cache.put(file, 0, data)
         return len(data)
 
-    def _on_stored(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        size_bytes = self._remember(file, sections)
-        partitions = [section.topic_id_partition for section in sections]
-        self._shared.tasks.start(self._try_register(file, size_bytes, partitions))
-
-    async def _try_register(
-        self, file: WalFileId, size_bytes: int, partitions: Sequence[TopicIdPartition]
-    ) -> None:
-        """Runs after the commits. The manager's scan finds a file that is not registered."""
-        await asyncio.sleep(_REGISTER_DELAY_S)
-        with suppress(AquiferError):
-            await self._register(file, size_bytes, partitions)
+    def _register(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
+        self._leader_based.register(file, self._remember(file, sections), sections)
 
     async def _release(self) -> None:
         if self._releases.is_due(len(self._partitions.hosted())):
@@ -247,7 +211,7 @@ class DisklessComponents:
         async def refresh(log: Log) -> None:
             try:
                 async with self._refreshes:
-                    await release.refresh_release(log, self._shared.metadata)
+                    await release.refresh_release(log, self._metadata)
             except AquiferError as error:
                 logger.warning(
                     "wal_release_failed", partition=str(log.topic_id_partition), error=str(error)
@@ -270,8 +234,8 @@ class DisklessComponents:
         self.cache.retain(oldest_epoch, floor)
         if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
             self._retained_epoch = needed_epoch
-            for resources in (self._shared, self._coordinated):
-                resources.downloads.retain(needed_epoch)
+            for downloads in self._downloads.values():
+                downloads.retain(needed_epoch)
 
     def _diskless_logs(self) -> list[Log]:
         logs = (partition.log for partition in self._partitions.hosted())

@@ -9,7 +9,7 @@ from typing import Final
 _MARGIN_S: Final = 0.02
 _FIRST_DELAY_S: Final = 0.02
 _DELAY_DECAY: Final = 0.9
-_LEAST_PAUSE_S: Final = 0.01
+_MIN_PAUSE_S: Final = 0.01
 # Clocks and timers are not exact.
 _EARLY_S: Final = 0.005
 _FIRST_REST_S: Final = 2.0
@@ -51,7 +51,7 @@ class ProducerPacing:
             return 0
         pause_s = closes_s - self._delay_s - _MARGIN_S - now_s
         self._delay_s *= _DELAY_DECAY
-        if not _LEAST_PAUSE_S <= pause_s < inf:
+        if not _MIN_PAUSE_S <= pause_s < inf:
             return 0
         self.ends_s, self._is_draining, self._is_silent = now_s + pause_s, True, is_stalled
         return pause_s

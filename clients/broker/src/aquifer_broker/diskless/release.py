@@ -1,15 +1,14 @@
-"""When a partition stops needing a WAL file, and when its leader may say so (rules W3, W4 and W6 of docs/internals/wal.md)."""
+"""Decides when a partition stops needing a WAL file (rule W6 of docs/internals/wal.md)."""
 
 import asyncio
 from typing import Final
 
 from aquifer_core.capabilities.log_start import recorded_log_start
-from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import RemoteLogMetadataManager
 
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.base import Log
-from aquifer_broker.replication.replica import Replica
 
 _TIMEOUT_S: Final = 10.0
 
@@ -20,14 +19,8 @@ def is_release_due(log: Log) -> bool:
     return bool(log.diskless.segments) and hint > log.diskless.released_offset
 
 
-def has_unrecorded_deletion(log: Log) -> bool:
-    """Whether this replica dropped records on the strength of a log start that a successor might not know."""
-    dropped_below = min(log.log_start_offset, log.diskless.history_start)
-    return log.tiering_enabled and log.diskless.recorded_start < dropped_below
-
-
 async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
-    """W6: releases what is below the recorded log start, then what finished segments of this lineage cover without a gap.
+    """Releases what is below the recorded log start, then what finished segments of this lineage cover without a gap.
 
     Raises:
         AquiferError: The metadata is unavailable; progress so far is kept.
@@ -35,10 +28,8 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
-            if log.config.is_coordinated:
-                # A tail's log start comes from the journal alone; the manager raises it there.
-                start = min(start, log.log_start_offset)
-            elif start > log.log_start_offset:
+            start = kind_of_log(log).adopted_start(log, start)
+            if start > log.log_start_offset:
                 recorded = await recorded_log_start(metadata, log.topic_id_partition)
                 shared = (
                     recorded.within(log.leader_epochs.entries, log.log_end_offset)
@@ -77,34 +68,3 @@ async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) ->
     log.diskless.release(end)
     log.update_highest_offset_in_remote_storage(end - 1)
     return end > offset
-
-
-def has_passed_barrier(partition: Replica) -> bool:
-    """W3: whether no replica that can be elected holds a placeholder that this leader lacks.
-
-    If the whole ISR crashes, the longest log wins, even one from outside the ISR. It cannot win
-    against a record committed in this epoch.
-    """
-    return partition.is_epoch_established and (
-        partition.leader_epoch == 0
-        or partition.log.high_watermark > partition.epoch_start_offset
-        or all(follower.log_end_offset >= 0 for follower in partition.followers.values())
-    )
-
-
-def report(partition: Replica, floor: int) -> WalReport | None:
-    """W4: enforces a floor and captures the references in one step. None: the partition must stay silent.
-
-    Raises:
-        CorruptRecordError: The references are unknown.
-    """
-    log = partition.log
-    if not has_passed_barrier(partition) or not log.is_online or has_unrecorded_deletion(log):
-        return None
-    log.diskless.raise_floor(floor)
-    return WalReport(
-        topic_id_partition=partition.topic_id_partition,
-        leader_epoch=partition.leader_epoch,
-        floor=log.diskless.floor,
-        files=log.diskless.references(),
-    )

@@ -13,7 +13,6 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.batches import WalBatches
-from aquifer_broker.log.tail.log import Tail
 
 logger = structlog.get_logger(__name__)
 
@@ -48,10 +47,9 @@ class SegmentUpkeep:
                     logger.warning("log_maintenance_failed", partition=partition, error=str(error))
                 for segment in log.diskless.segments:
                     oldest_epoch = min(oldest_epoch, segment.oldest_epoch)
-                if isinstance(log, Tail) and log.segment_count > 1:
-                    rolled_batches += await _limit(
-                        log, _MAX_ROLLED_BATCHES - rolled_batches, now_ms
-                    )
+                rolled_batches += await log.limit_rolled_batches(
+                    _MAX_ROLLED_BATCHES - rolled_batches, now_ms - _IN_USE_MS
+                )
             await asyncio.sleep(0)
         return oldest_epoch
 
@@ -64,10 +62,7 @@ class SegmentUpkeep:
         has_obsolete = False
         for segment in tuple(diskless.segments):
             if segment.offsets[0] == active_offset:
-                # A new home's segment is young, but its batches need not be.
-                if segment.started_ms <= now_ms - age_ms or (
-                    isinstance(log, Tail) and segment.predates(floor - age_ms, now_ms - age_ms)
-                ):
+                if log.is_older_than(segment, floor - age_ms, now_ms - age_ms):
                     await log.roll_active()
             elif segment.end_offset <= diskless.released_offset and segment.newest_epoch <= floor:
                 if log.config.compact or not self._is_cached(segment):
@@ -85,21 +80,3 @@ class SegmentUpkeep:
 def _first_limit_ms(log: Log, limit_ms: int) -> int:
     """Up to half less. A topic's partitions would otherwise always roll, and be tiered, in the same second."""
     return limit_ms - int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * limit_ms / 2)
-
-
-async def _limit(tail: Tail, room_batches: int, now_ms: int) -> int:
-    """Keeps a tail's newest rolled segments that fit, and returns their batches. Tiering normally keeps them few."""
-    kept = 0
-    for segment in tail.diskless.all[-2::-1]:
-        is_needed = (
-            segment.has_fillers or segment.is_folded or segment.started_ms > now_ms - _IN_USE_MS
-        )
-        if is_needed or kept + len(segment.files) <= room_batches:
-            kept += len(segment.files)
-        elif segment.end_offset > tail.diskless.released_offset:
-            tail.fold(segment)
-        else:
-            tail.serve_remotely_below(segment.end_offset)
-            await tail.apply_local_retention()
-            break
-    return kept

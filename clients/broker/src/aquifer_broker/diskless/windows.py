@@ -13,7 +13,8 @@ from math import inf
 from typing import Final, NamedTuple
 
 from aquifer_core.bounds.text import CLIENTS_BEHIND
-from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, RecordBatch
+from aquifer_core.formats.batches.batch_layout import Field
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
@@ -35,7 +36,7 @@ _LARGE_BATCH_BYTES: Final = 8 << 10
 _FULL_REQUEST_BYTES: Final = 900 << 10
 _FULL_SHARE: Final = 0.75
 _EVIDENCE_S: Final = 5.0
-_HURRY_FOR_S: Final = 1.0
+_FLUSH_EARLY_FOR_S: Final = 1.0
 _SPLIT_AFTER_S: Final = 1.0
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
@@ -56,7 +57,8 @@ class SentBatch(NamedTuple):
     def of(cls, partition: TopicIdPartition, batch: RecordBatch) -> "SentBatch":
         """Copies the fields of the header."""
         header = batch.header
-        return cls(partition, LOG_OVERHEAD_BYTES + header[1], header[7], header[8], header[9])
+        timestamps = header[Field.BASE_TIMESTAMP], header[Field.MAX_TIMESTAMP]
+        return cls(partition, batch.size_bytes, *timestamps, header[Field.PRODUCER_ID])
 
 
 Batches = Sequence[SentBatch]
@@ -126,7 +128,7 @@ class _Window:
         self.backlog: _Backlog | None = None
         self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
-        self._most_in_flight = 0
+        self._max_in_flight = 0
         self._lagging: TopicIdPartition | None = None
         self._lagging_s = -inf
         self._ended_full = False
@@ -139,15 +141,15 @@ class _Window:
         # A stall is a long silence that ends as soon as a response is sent.
         silence_s = self._released_s - self._arrived_s
         if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
-            self.size = self._most_in_flight
+            self.size = self._max_in_flight
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
-        self._arrived_s, self._most_in_flight = now_s, len(self.in_flight)
+        self._arrived_s, self._max_in_flight = now_s, len(self.in_flight)
         if len(self.in_flight) > self.size:
             self.size = 0
 
     def remove(self, now_s: float) -> None:
-        if len(self.in_flight) == self._most_in_flight:
+        if len(self.in_flight) == self._max_in_flight:
             self._released_s = now_s
         self.responded_s = now_s
         self.in_flight_bytes -= self.in_flight.popleft().size_bytes
@@ -229,8 +231,10 @@ class ProducerWindows:
         is_full = len(window.in_flight) == window.size
         if is_full:
             self._judge(window, batches, now_s)
-        if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _HURRY_FOR_S:
-            held_s = max(self._hurry(writer, client, window, backlog) for writer in self._writers)
+        if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _FLUSH_EARLY_FOR_S:
+            held_s = max(
+                self._flush_early(writer, client, window, backlog) for writer in self._writers
+            )
             if is_full:
                 backlog.held_s += held_s
         return True
@@ -289,7 +293,7 @@ class ProducerWindows:
             size_bytes = window.in_flight[-1].size_bytes
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
 
-    def _hurry(
+    def _flush_early(
         self, writer: WalWriter, client: Client, window: _Window, backlog: _Backlog
     ) -> float:
         """A file gets a whole window, which is cheapest.
@@ -306,7 +310,7 @@ class ProducerWindows:
             requests = max(1, (requests + (in_flight < requests)) // 2)
         if not (window.size and requests <= in_flight):
             return 0.0
-        return writer.hurry(client, window.in_flight[-requests].arrived_s)
+        return writer.flush_early(client, window.in_flight[-requests].arrived_s)
 
     def _report(self, client: Client, client_id: str, backlog: _Backlog) -> None:
         duration_s = backlog.seen_s - backlog.since_s

@@ -28,7 +28,7 @@ _WORKS: Final = b"works"
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class Dependency:
     """Something that diskless topics need, such as a service.
 
     Attributes:
@@ -52,61 +52,63 @@ class Withdrawal:
 
     def __init__(
         self,
-        needs: Mapping[str, Need],
+        dependencies: Mapping[str, Dependency],
         *,
         node_id: int,
         view: ClusterView,
         peer: Callable[[int, str], Peer],
-        on_aside: Callable[[str], None],
+        on_draining: Callable[[str], None],
     ) -> None:
-        """Brokers name `needs` to each other. `on_aside` gets the cause once clients are told to go elsewhere."""
+        """Brokers name `needs` to each other. `on_draining` gets the cause once clients are told to go elsewhere."""
         self.announce: Callable[[bool], None] = lambda _: None
         self.loop = SupervisedLoop("withdrawal", self._review, interval_s=_INTERVAL_S)
-        self._needs = needs
+        self._dependencies = dependencies
         self._node_id = node_id
         self._view = view
         self._peer = peer
-        self._lacks: str | None = None
+        self._failing: str | None = None
         self._cause = ""
         self._successes = 0
 
         def on_change(_: object) -> None:
-            if self._lacks is not None and view.is_aside:
-                on_aside(self._cause)
+            if self._failing is not None and view.is_draining:
+                on_draining(self._cause)
 
         view.on_change(on_change)
 
     async def probe_for(self, _sender: int, payload: memoryview) -> bytes:
         """Handles `RequestKind.PROBE_NEED`."""
-        need = self._needs.get(str(payload, "ascii", "replace"))
-        return b"" if need is None or await _failure(need) else _WORKS
+        dependency = self._dependencies.get(str(payload, "ascii", "replace"))
+        return b"" if dependency is None or await _failure(dependency) else _WORKS
 
     async def _review(self) -> None:
-        if self._lacks is not None:
-            await self._try_to_return(self._lacks)
+        if self._failing is not None:
+            await self._try_to_return(self._failing)
             return
-        for name, need in self._needs.items():
-            if need.is_troubled() and (failure := await self._failure_only_here(name)):
+        for name, dependency in self._dependencies.items():
+            if dependency.is_troubled() and (failure := await self._failure_only_here(name)):
                 logger.error("broker_withdrawn", needs=name, error=failure)
-                self._lacks, self._successes = name, 0
+                self._failing, self._successes = name, 0
                 self._cause = f"broker {self._node_id} cannot use its {name}: {failure}"
                 self.announce(True)
                 return
 
     async def _try_to_return(self, name: str) -> None:
-        self._successes = 0 if await _failure(self._needs[name]) else self._successes + 1
+        self._successes = 0 if await _failure(self._dependencies[name]) else self._successes + 1
         if self._successes == _SUCCESSES_TO_RETURN:
             logger.info("broker_returned", needs=name)
-            self._lacks = None
+            self._failing = None
             self.announce(False)
 
     async def _failure_only_here(self, name: str) -> str | None:
-        need = self._needs[name]
+        dependency = self._dependencies[name]
         for _ in range(_COMPARISONS):
-            if not (self._others() and await _failure(need) and await self._works_elsewhere(name)):
+            if not (
+                self._others() and await _failure(dependency) and await self._works_elsewhere(name)
+            ):
                 return None
             await asyncio.sleep(_COMPARISON_PAUSE_S)
-        return await _failure(need)
+        return await _failure(dependency)
 
     def _others(self) -> list[BrokerInfo]:
         live = self._view.live_brokers()
@@ -128,10 +130,10 @@ class Withdrawal:
         return False
 
 
-async def _failure(need: Need) -> str | None:
+async def _failure(dependency: Dependency) -> str | None:
     try:
         async with asyncio.timeout(_PROBE_S):
-            await need.probe()
+            await dependency.probe()
     except (AquiferError, TimeoutError) as error:
         return str(error) or "timed out"
     return None

@@ -14,6 +14,7 @@ import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
+from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
@@ -25,8 +26,13 @@ from opentelemetry import trace
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import telemetry
-from aquifer_broker.diskless.committer import Committer, Leaders, StoredBatch
-from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
+from aquifer_broker.diskless.committer import (
+    CommitResult,
+    Committer,
+    Leaders,
+    ProduceOptions,
+    StoredBatch,
+)
 from aquifer_broker.diskless.settings import DisklessSettings
 
 logger = structlog.get_logger(__name__)
@@ -122,7 +128,7 @@ class Write:
     @property
     def sequence(self) -> int:
         """Of its first record; -1 unless the producer is idempotent."""
-        return self.header[11] if self.header[9] >= 0 else -1
+        return self.header[Field.BASE_SEQUENCE] if self.header[Field.PRODUCER_ID] >= 0 else -1
 
     def future(self) -> asyncio.Future[CommitResult]:
         """The result, for those who cannot wait for the whole request. It must not be cancelled."""
@@ -154,6 +160,7 @@ class WalWriter:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
         self.round_trip_s = 0.0
+        self.adds_to_transactions = committer.adds_to_transactions
         self._settings = settings
         self._file_bytes = settings.file_bytes
         self._backlog_bytes = settings.buffer_bytes // 2
@@ -187,7 +194,7 @@ class WalWriter:
         """Buffers a validated batch, waiting for room."""
         header = batch.header
         write = Write(partition, _key(partition, header, request.connection), request, header)
-        refusal, size_bytes = self._committer.refusal(), LOG_OVERHEAD_BYTES + header[1]
+        refusal, size_bytes = self._committer.refusal(), LOG_OVERHEAD_BYTES + header[Field.LENGTH]
         if refusal is None and not self.buffer.try_acquire(size_bytes + _ENTRY_BYTES):
             refusal = await self._await_room(size_bytes + _ENTRY_BYTES, request.deadline_s)
         if refusal is not None:
@@ -210,12 +217,6 @@ class WalWriter:
             self._close_file()
         return write
 
-    async def write(
-        self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
-    ) -> asyncio.Future[CommitResult]:
-        """As `add`, with a future for this batch."""
-        return (await self.add(partition, batch, request)).future()
-
     def next_closing_s(self) -> float:
         """When the next file will close: infinity while the writer is idle, and the past while files close early."""
         now_s, interval_s = self._loop.time(), self._settings.interval_s
@@ -225,7 +226,7 @@ class WalWriter:
             return -inf
         return self._closed_s + interval_s if self._open is None else self._due_s
 
-    def hurry(self, connection: Hashable, since_s: float) -> float:
+    def flush_early(self, connection: Hashable, since_s: float) -> float:
         """Uploads the open file as early as the cap allows, if it has all that a connection wrote since then.
 
         Returns:
@@ -351,7 +352,7 @@ class WalWriter:
             await self._store.put(file_id, sections)
         position, file.stored_s = 0, self._loop.time()
         for write, data in itertools.chain.from_iterable(groups):
-            write.stored = Coordinates(file_id, position, len(data), write.header[4])
+            write.stored = Coordinates(file_id, position, len(data), write.header[Field.CRC])
             position += len(data)
         telemetry.record_stage("put", file.stored_s - started_s)
         telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
@@ -450,11 +451,8 @@ def _detached(batch: RecordBatch, size_bytes: int) -> bytes:
 
 
 def _key(partition: TopicIdPartition, header: BatchHeader, connection: Hashable) -> _StreamKey:
-    return (
-        partition.topic_id.raw,
-        partition.partition,
-        connection if header[9] < 0 else header[9:11],
-    )
+    producer = header[Field.PRODUCER_ID], header[Field.PRODUCER_EPOCH]
+    return partition.topic_id.raw, partition.partition, connection if producer[0] < 0 else producer
 
 
 def _set_result(write: Write, result: CommitResult) -> None:

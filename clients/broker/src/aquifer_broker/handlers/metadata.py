@@ -1,21 +1,18 @@
 """Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions."""
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
-from aquifer_core.cluster_metadata.zones import zone_leader
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.coordinated.replicas import ShownReplicas
-from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless, named_rack, zone_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -167,21 +164,10 @@ class MetadataHandler:
 
     async def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
         view, listener = self._services.view, call.client.listener
-        zone, coordinated = None, is_coordinated(topic.configs)
-        if is_diskless(topic) and (marked := zone_of(call.request.client_id)):
-            zone = named_rack(marked, (broker.rack for broker in view.brokers.values()))
-        zones: Mapping[str, Sequence[int]] = {}
-        if zone or coordinated:
-            zones = brokers_by_zone(view, listener, coordinated=coordinated)
-        shown = ShownReplicas(view, topic, zones, zone) if coordinated else None
+        place = kind_of(topic.configs).placement(view, topic, listener, call.request.client_id)
 
         def describe(info: PartitionInfo) -> dict[str, Any]:
-            if shown is not None:
-                return _partition(view, shown.of(info), listener)
-            entry = _partition(view, info, listener)
-            if zone and zone in zones and entry["error_code"] is ErrorCode.none:
-                entry["leader_id"] = zone_leader(info, zones[zone])
-            return entry
+            return _partition(view, place(info), listener)
 
         return _topic(topic, await call.pace.map(describe, topic.partitions))
 
@@ -227,8 +213,7 @@ class DescribeTopicPartitionsHandler:
     def _describe(
         self, topic: TopicInfo, page: tuple[PartitionInfo, ...], listener: str
     ) -> dict[str, Any]:
-        if is_coordinated(topic.configs):
-            page = tuple(map(ShownReplicas(self._services.view, topic, {}).of, page))
+        place = kind_of(topic.configs).placement(self._services.view, topic)
         partitions = [
             {
                 **_partition(self._services.view, info, listener),
@@ -236,7 +221,7 @@ class DescribeTopicPartitionsHandler:
                 "eligible_leader_replicas": (),
                 "last_known_elr": info.last_known_isr if info.leader == NO_LEADER else (),
             }
-            for info in page
+            for info in map(place, page)
         ]
         return _topic(topic, partitions)
 

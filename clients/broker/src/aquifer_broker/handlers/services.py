@@ -1,6 +1,6 @@
 """Dependencies of the request handlers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -10,13 +10,13 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
 
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.cluster.topic_kind import Sequencer, kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
-from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.log.manager import LogManager
@@ -49,7 +49,7 @@ def name_or_id(requested: object) -> TopicKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerServices:
-    """What handlers use, built once all of it runs; `remote` and `wal` are None when tiering is disabled.
+    """What handlers use, built once all of it runs; without tiering it has no `remote` or `wal_writers`.
 
     Only a read replica has a `source_cluster_id`.
     """
@@ -71,8 +71,7 @@ class BrokerServices:
     replication: ReplicaManager
     transactions: Transactions
     remote: RemoteLog | None
-    wal: WalWriter | None
-    coordinated_wal: WalWriter | None = None
+    wal_writers: Mapping[Sequencer, WalWriter]
     windows: ProducerWindows | None = None
     hot: HotTraffic
     source_cluster_id: str | None = None
@@ -84,7 +83,7 @@ class BrokerServices:
 
     def sends_away(self, topic: TopicInfo, partition: int) -> bool:
         """Whether the clients of a diskless partition must go elsewhere, because this broker has withdrawn or left."""
-        if not self.view.is_aside or not is_diskless(topic):
+        if not self.view.is_draining or not kind_of(topic.configs).is_diskless:
             return False
         info = topic.partition(partition)
         return info is not None and info.leader not in (NO_LEADER, self.config.node_id)

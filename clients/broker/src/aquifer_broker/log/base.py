@@ -17,6 +17,7 @@ from aquifer_core.segment import LogSegmentData
 
 from aquifer_broker.log.base_state import BaseState
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.log.losses import Losses
 from aquifer_broker.log.usage import Usage
@@ -203,6 +204,19 @@ class Log(ABC):
             UnavailableError: The log cannot confirm that it is current.
         """
         return
+
+    def is_older_than(self, segment: WalBatches, wal_epoch: int, time_ms: int) -> bool:
+        """Whether a diskless segment was begun by a time, which has that WAL epoch."""
+        return segment.started_ms <= time_ms
+
+    async def limit_rolled_batches(self, max_batches: int, in_use_since_ms: int) -> int:
+        """Frees the rolled segments that exceed a budget, if they are only in memory. Returns the batches kept."""
+        return 0
+
+    @property
+    def max_timestamp_start_offset(self) -> int:
+        """Where ListOffsets begins to look for the largest timestamp: as in Kafka, at the local log."""
+        return self.local_log_start_offset
 
     async def await_acknowledged(self) -> None:
         """Waits, but only briefly, until the high watermark has reached `acknowledged_end`."""

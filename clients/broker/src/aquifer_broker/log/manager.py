@@ -441,15 +441,16 @@ class LogManager:
 
     async def _remove(self, key: _Key, suffix: str) -> Path | None:
         await self._moves.cancel(key)
-        log = self._logs.pop(key, None) or self._tails.pop(key, None)
-        if log is not None:
-            self._by_topic[key[0]].remove(log)
+        log, tail = self._logs.pop(key, None), self._tails.pop(key, None)
+        if (removed := log or tail) is not None:
+            self._by_topic[key[0]].remove(removed)
             if not self._by_topic[key[0]]:
                 del self._by_topic[key[0]]
-            if isinstance(log, Tail):
-                log.close()
-                return None
+        if log is not None:
             await log.retire()
+        elif tail is not None:
+            tail.close()
+            return None
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):

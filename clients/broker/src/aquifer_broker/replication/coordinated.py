@@ -1,9 +1,12 @@
 """A coordinated partition on one broker, which is its home or only serves its consumers."""
 
 from aquifer_core.cluster_metadata.topology import PartitionInfo
+from aquifer_core.cluster_metadata.zones import zone_broker
+from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role
+from aquifer_broker.replication.selector import RackConsumer
 
 
 class CoordinatedPartition(Partition):
@@ -41,6 +44,25 @@ class CoordinatedPartition(Partition):
             if latest is None or latest < epoch:
                 return epoch, self.log.log_end_offset
         return self.log.end_offset_for_epoch(epoch)
+
+    def select_read_replica(
+        self, consumer: RackConsumer, offset: int, *, has_epoch: bool
+    ) -> int | ErrorCode | None:
+        """The home chooses the broker that serves the partition in the consumer's rack."""
+        if consumer.is_like_kafkajs and not has_epoch:
+            return None  # It would wait five minutes for a read replica that has left the cluster.
+        # A consumer that is out of range elsewhere returns here, and must be told so.
+        if not self.is_assigned_leader or consumer.has_zone or offset > self.log.log_end_offset:
+            return None
+        chosen = zone_broker(self.topic_id_partition.topic, self.info, consumer.tail_brokers)
+        if chosen == self.info.leader:
+            return None
+        if not has_epoch:
+            # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
+            consumer.redirected ^= {self.topic_id_partition}
+            if self.topic_id_partition not in consumer.redirected:
+                return ErrorCode.not_leader_or_follower
+        return chosen
 
     def _adopt(self, info: PartitionInfo) -> None:
         before, self.info = self.info, info

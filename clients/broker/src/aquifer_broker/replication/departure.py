@@ -77,10 +77,14 @@ class Departure:
         """Handles `RequestKind.DESCRIBE_INTENT`."""
         return self.intent.value
 
-    async def wait(self, hurry: asyncio.Event) -> None:
-        """Returns when the ISRs can spare this broker, no other keeps running, time is up, or `hurry` is set."""
+    async def wait(self, skip_grace: asyncio.Event) -> None:
+        """Returns when the ISRs can spare this broker, no other keeps running, time is up, or `skip_grace` is set."""
         self.intent = Intent.LEAVING
-        if not self._settings.max_wait_ms or hurry.is_set() or not self._endangered(staying=()):
+        if (
+            not self._settings.max_wait_ms
+            or skip_grace.is_set()
+            or not self._endangered(staying=())
+        ):
             return
         last_company_s = time.monotonic()
         deadline_s = last_company_s + self._settings.max_wait_ms / 1000
@@ -98,7 +102,7 @@ class Departure:
             elif None not in intents.values() or now_s - last_company_s >= _SILENCE_S:
                 logger.info("no_other_broker_keeps_running")
                 return
-            if hurry.is_set() or now_s >= deadline_s:
+            if skip_grace.is_set() or now_s >= deadline_s:
                 logger.warning("stopping_below_min_isr", **self._describe(endangered, staying))
                 return
             if not is_announced:
@@ -112,7 +116,7 @@ class Departure:
             self.intent = Intent.WAITING
             # The jitter separates brokers that have each given way to the other.
             with suppress(TimeoutError):
-                await asyncio.wait_for(hurry.wait(), random.uniform(0, 2 * _PAUSE_S))
+                await asyncio.wait_for(skip_grace.wait(), random.uniform(0, 2 * _PAUSE_S))
             self.intent = Intent.LEAVING
 
     def _endangered(self, staying: Collection[int]) -> list[Replica]:

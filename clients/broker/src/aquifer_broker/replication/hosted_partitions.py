@@ -17,6 +17,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
 from aquifer_broker.log.config import LogConfig
@@ -62,7 +63,7 @@ class HostedPartitions:
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
-        catch_up_copies: Set if this broker can reach batch coordinators, or is a read replica's.
+        catch_up_tails: Set if this broker can reach batch coordinators, or is a read replica's.
     """
 
     def __init__(
@@ -84,7 +85,7 @@ class HostedPartitions:
             max_lag_s: `replica.lag.time.max.ms`.
         """
         self.awaited = AwaitedLogs()
-        self.catch_up_copies: CatchUp | None = None
+        self.catch_up_tails: CatchUp | None = None
         self._remote_storage = remote_storage
         self._node_id = node_id
         self._view = view
@@ -192,17 +193,17 @@ class HostedPartitions:
         Returns:
             Those for which that failed.
         """
-        if self.catch_up_copies is None:
+        if self.catch_up_tails is None:
             return set()
         wanted: set[TopicIdPartition] = set()
         for name, numbers in topics:
             topic = self._view.topic(name)
-            if topic is not None and opens_on_demand(topic):
+            if topic is not None and not kind_of(topic.configs).is_replicated:
                 named = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
                 wanted.update(named)
                 for partition in named if is_coordinated(topic.configs) else ():
                     self._demand(partition)
-        behind = await self.catch_up_copies(wanted) if wanted else ()
+        behind = await self.catch_up_tails(wanted) if wanted else ()
         return {(partition.topic, partition.partition) for partition in behind}
 
     async def start(self) -> None:
@@ -210,8 +211,9 @@ class HostedPartitions:
         known = [
             topic.id_of(info.partition)
             for topic in self._view.topics.values()
+            if kind_of(topic.configs).is_replicated
             for info in topic.partitions
-            if self._node_id in info.replicas and not opens_on_demand(topic)
+            if self._node_id in info.replicas
         ]
         self._known_at_start = frozenset(known)
         await self._logs.delete_strays(
@@ -258,7 +260,7 @@ class HostedPartitions:
             self.loop.wake()
 
     def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
-        """Adds an inactive partition of a read replica, until `discard_copy`; None if its topic is gone."""
+        """Adds an inactive partition of a read replica, until `discard_tail`; None if its topic is gone."""
         tip = log.topic_id_partition
         if (info := self._current(tip)) is None:
             return None
@@ -274,7 +276,7 @@ class HostedPartitions:
             for listener in self._listeners:
                 listener.on_hosted(hosted)
 
-    def discard_copy(self, hosted: Partition, *, reopen: bool) -> None:
+    def discard_tail(self, hosted: Partition, *, reopen: bool) -> None:
         """Stops serving a copy at once, and deletes it. The partition's home always gets an empty one."""
         tip = hosted.topic_id_partition
         if self._hosted.get((tip.topic, tip.partition)) is hosted:
@@ -455,17 +457,17 @@ class HostedPartitions:
         if self._node_id not in info.replicas and not has_readers:
             await self._remove(topic_id_partition, deleted=False)
             return
-        host = self._host_copy if config.is_coordinated else self._host
+        host = self._host_tail if config.is_coordinated else self._host
         try:
             if await host(topic_id_partition, info, config):
                 self._applied[topic_id_partition] = (info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
 
-    async def _host_copy(
+    async def _host_tail(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
-        """As `_host`, for a coordinated partition. It stays until `discard_copy`, wherever its home moves."""
+        """As `_host`, for a coordinated partition. It stays until `discard_tail`, wherever its home moves."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if (hosted := self._hosted.get(key)) is None:
             log = await self._logs.create_tail(topic_id_partition, config)
@@ -573,11 +575,6 @@ class HostedPartitions:
         del self._hosted[key]
         hosted.close()
         return True
-
-
-def opens_on_demand(topic: TopicInfo) -> bool:
-    """Whether a broker may lack a partition of the topic until `catch_up` asks for it."""
-    return is_coordinated(topic.configs) or is_replica_topic(topic.configs)
 
 
 def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:

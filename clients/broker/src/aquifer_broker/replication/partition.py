@@ -6,9 +6,11 @@ from dataclasses import dataclass
 from enum import Enum
 
 from aquifer_core.cluster_metadata.topology import IsrChange, PartitionInfo, PartitionResult
+from kio.schema.errors import ErrorCode
 
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.waiters import LogWaiters
+from aquifer_broker.replication.selector import RackConsumer
 
 SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
 
@@ -134,6 +136,15 @@ class Partition(ABC):
         epoch, end_offset = self.end_offset_for_epoch(last_fetched_epoch)
         if epoch < last_fetched_epoch or end_offset < fetch_offset:
             return epoch, end_offset
+        return None
+
+    def select_read_replica(
+        self, consumer: RackConsumer, offset: int, *, has_epoch: bool
+    ) -> int | ErrorCode | None:
+        """The broker that should serve a consumer (KIP-392), or an error that sends it to Metadata first.
+
+        Returns None to serve it here. `has_epoch` says whether its request names a leader epoch.
+        """
         return None
 
     def refresh(self) -> None:

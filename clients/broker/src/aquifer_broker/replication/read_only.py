@@ -6,7 +6,7 @@ from aquifer_core.remote_log.lineage import first_difference
 
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.replication.coordinated import CoordinatedPartition
-from aquifer_broker.replication.partition import PartitionContext, Role
+from aquifer_broker.replication.partition import Partition, PartitionContext, Role
 
 
 class ReadOnlyPartition(CoordinatedPartition):
@@ -19,6 +19,7 @@ class ReadOnlyPartition(CoordinatedPartition):
 
     log: RemoteOnlyLog
     writes_batches = False
+    select_read_replica = Partition.select_read_replica  # Only the home has the partition.
 
     def __init__(self, log: RemoteOnlyLog, info: PartitionInfo, context: PartitionContext) -> None:
         super().__init__(log, info, context)

@@ -23,6 +23,7 @@ from aquifer_broker.log.synced_epoch import save_synced_epoch
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, version_of
+from aquifer_broker.replication.selector import RackConsumer
 
 logger = structlog.get_logger(__name__)
 
@@ -171,6 +172,22 @@ class Replica(Partition):
             if self._pending_acks:
                 self._complete_acks()
             self._waiters.wake()
+
+    def select_read_replica(
+        self, consumer: RackConsumer, offset: int, *, has_epoch: bool
+    ) -> int | None:
+        """Chooses the most caught-up in-sync follower in its rack, as Kafka's RackAwareReplicaSelector does."""
+        is_enabled = consumer.has_selector or self.log.config.diskless_enable
+        if not is_enabled or consumer.is_near(self.info.leader):
+            return None
+        candidates = [
+            (follower.log_end_offset, broker_id)
+            for broker_id, follower in self._followers.items()
+            if broker_id in self.info.isr
+            and follower.log_start_offset <= offset <= follower.log_end_offset
+            and consumer.is_near(broker_id)
+        ]
+        return max(candidates)[1] if candidates else None
 
     async def append(
         self,

@@ -1,25 +1,39 @@
-"""Chooses the replica that a consumer should read from (KIP-392, Kafka's RackAwareReplicaSelector)."""
+"""What a partition needs to know to choose a consumer's preferred read replica (KIP-392)."""
 
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from aquifer_broker.cluster.topic_kind import tail_brokers
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.replica import Replica
 
 
-def follower_in_rack(partition: Replica, view: ClusterView, rack: str, offset: int) -> int | None:
-    """The most caught-up in-sync follower in a rack that has an offset; None if the leader should serve it."""
+@dataclass(kw_only=True)
+class RackConsumer:
+    """A consumer that has set `client.rack`.
 
-    def is_in_rack(broker_id: int) -> bool:
-        broker = view.brokers.get(broker_id)
-        return (
-            broker is not None and broker.alive and broker.rack == rack and not broker.is_withdrawn
+    Attributes:
+        has_zone: Its client id names a zone, so Metadata has already sent it to a broker there.
+        has_selector: The broker has a `replica.selector.class`.
+        redirected: The partitions for which its connection was last sent to another broker.
+    """
+
+    view: ClusterView
+    rack: str
+    listener: str
+    has_zone: bool
+    has_selector: bool
+    is_like_kafkajs: bool
+    redirected: set[object]
+
+    @cached_property
+    def tail_brokers(self) -> Sequence[int]:
+        """The brokers in its rack that can serve coordinated partitions."""
+        return tail_brokers(self.view, self.listener).get(self.rack, ())
+
+    def is_near(self, broker_id: int) -> bool:
+        """Whether a broker is in its rack, and serves."""
+        broker = self.view.brokers.get(broker_id)
+        return bool(
+            broker and broker.alive and broker.rack == self.rack and not broker.is_withdrawn
         )
-
-    if is_in_rack(partition.info.leader):
-        return None
-    candidates = [
-        (follower.log_end_offset, broker_id)
-        for broker_id, follower in partition.followers.items()
-        if broker_id in partition.info.isr
-        and follower.log_start_offset <= offset <= follower.log_end_offset
-        and is_in_rack(broker_id)
-    ]
-    return max(candidates)[1] if candidates else None

@@ -14,6 +14,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert.health import finding_to_pb
 
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -93,7 +94,7 @@ class LedPartitions:
 
     def _is_loading(self, where: TopicIdPartition) -> bool:
         if (led := self._led(where)) is not None:
-            return led.log.config.is_coordinated and bool(led.log.losses.load_failure)
+            return not kind_of_log(led.log).is_replicated and bool(led.log.losses.load_failure)
         topic = self._view.topic_by_id(where.topic_id)
         info = topic.partition(where.partition) if topic else None
         return info is not None and info.leader == self._node_id
@@ -154,8 +155,7 @@ def _offsets(led: Partition) -> pb.LedOffsets:
     """Describes a led partition's offsets. Released placeholders count as tiered even while local, because their WAL files may be gone."""
     log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)
-    has_lineage = untiered > log.log_start_offset and not log.config.is_coordinated
-    epochs = log.leader_epochs.entries if has_lineage else ()
+    epochs = kind_of_log(log).audited_lineage(log) if untiered > log.log_start_offset else ()
     return pb.LedOffsets(
         topic_id=str(log.topic_id_partition.topic_id),
         partition=log.topic_id_partition.partition,

@@ -94,8 +94,7 @@ class VerifyingAppender:
         )
         if not batch.is_transactional:
             return await append()
-        if transactional_id is None:
-            raise _without_id()
+        transactional_id = checked_id(transactional_id)
         tip = partition.topic_id_partition
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
         add = produce_version >= IMPLICIT_ADD_FROM_VERSION
@@ -177,19 +176,15 @@ class VerifyingAppender:
 def checked_id(transactional_id: str | None) -> str:
     """Returns the id of a transactional batch's request, or raises the `TransactionError` of its verification."""
     if transactional_id is None:
-        raise _without_id()
+        raise TransactionError(
+            ErrorCode.transactional_id_authorization_failed,
+            "a transactional batch needs a transactional id",
+        )
     if not 0 < len(transactional_id.encode()) <= MAX_ID_BYTES:
         raise TransactionError(
             ErrorCode.invalid_request, f"a transactional id must have 1 to {MAX_ID_BYTES} bytes"
         )
     return transactional_id
-
-
-def _without_id() -> TransactionError:
-    return TransactionError(
-        ErrorCode.transactional_id_authorization_failed,
-        "a transactional batch needs a transactional id",
-    )
 
 
 def _produce_error(code: ErrorCode, version: int) -> TransactionError:

@@ -5,7 +5,6 @@ from typing import NamedTuple, TypeVar
 
 import structlog
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.commits import EndRequest, Result
@@ -14,6 +13,7 @@ from aquifer_core.journal.store import JournalStore
 from aquifer_rpc.errors import is_unimplemented
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.transactions.marker_messages import MarkerRequest, MarkerResult, PartitionName
 
@@ -40,13 +40,12 @@ class CoordinatedMarkers:
         self._view = view
 
     def logs(self, partitions: Iterable[PartitionName]) -> dict[PartitionName, LogKey]:
-        """The coordinated ones among the partitions."""
+        """The journal's key of each partition whose markers it orders."""
         return {
-            (name, number): log_key(topic.topic_id, number)
+            (name, number): key
             for name, number in partitions
             if (topic := self._view.topic(name))
-            and topic.partition(number)
-            and is_coordinated(topic.configs)
+            and (key := kind_of(topic.configs).journal_key(topic, number))
         }
 
     async def end_in_deleted(

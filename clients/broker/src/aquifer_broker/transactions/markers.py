@@ -15,7 +15,6 @@ from aquifer_core.cluster_metadata.transactions import (
     Transaction,
     TransactionPhase,
 )
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.formats.batches.control_records import (
     ControlRecordType,
@@ -27,6 +26,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.errors import InvalidProducerEpochError
 from aquifer_broker.log.values import AppendOrigin
@@ -272,13 +272,13 @@ class MarkerSender:
         for partition in partitions:
             topic = self._view.topic_by_id(partition.topic_id)
             info = topic.partition(partition.partition) if topic else None
-            is_deleted = info is None and self._view.version >= state.cluster_version
-            if topic and info and self._local.coordinated and is_coordinated(topic.configs):
-                by_leader.setdefault(self._node_id, []).append(partition)
-            elif is_deleted:
+            if topic and info:
+                broker_id = kind_of(topic.configs).marker_broker(info, self._node_id)
+                by_leader.setdefault(broker_id, []).append(partition)
+            elif self._view.version >= state.cluster_version:
                 deleted.append(partition)
             else:
-                by_leader.setdefault(info.leader if info else NO_LEADER, []).append(partition)
+                by_leader.setdefault(NO_LEADER, []).append(partition)
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)
         responses = await asyncio.gather(

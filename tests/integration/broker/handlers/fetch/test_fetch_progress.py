@@ -160,15 +160,15 @@ async def test_cached_records_are_returned_when_the_download_of_the_rest_stalls(
     topic = await cluster.create(1, diskless_enable="true")
     await fill(topic, 1)
     assert await answered(fetch(topic, 0, 1)) == [0]
-    shared, resumed = cluster.log(1).diskless.source._shared, asyncio.Event()
+    source, resumed = cluster.log(1).diskless.source, asyncio.Event()
 
-    async def stalled(*arguments, read=shared.downloads._read):
+    async def stalled(*arguments, read=source._downloads._read):
         await resumed.wait()
         return await read(*arguments)
 
-    monkeypatch.setattr(shared.downloads, "_read", stalled)
+    monkeypatch.setattr(source._downloads, "_read", stalled)
     # As if another broker had uploaded them.
-    monkeypatch.setattr(shared.cache, "put", lambda *_: None)
+    monkeypatch.setattr(source._cache, "put", lambda *_: None)
     await fill(topic, 2)
     assert await answered(fetch(topic, 0, 3 * SIZE)) == [0]
     resumed.set()

@@ -13,7 +13,7 @@ from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
-from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK
+from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import BatchHeader
 from aquifer_core.journal.commits import Code, Commit, Result
 from aquifer_core.journal.logs import LogKey, log_key
@@ -23,8 +23,7 @@ from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
 from aquifer_broker.diskless import telemetry
-from aquifer_broker.diskless.committer import StoredBatch
-from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
+from aquifer_broker.diskless.committer import Addition, CommitResult, ProduceOptions, StoredBatch
 from aquifer_broker.protocol.traffic_metrics import produced
 
 logger = structlog.get_logger(__name__)
@@ -72,7 +71,7 @@ class _Pending:
     on_result: Callable[[CommitResult], None]
     span: trace.Span
     transactional_id: str | None = None
-    added: asyncio.Future[CommitResult | None] | None = None
+    added: Addition | None = None
     is_strict: bool = False
     is_in_doubt: bool = False
     due_s: float = -inf
@@ -81,15 +80,15 @@ class _Pending:
 
     @property
     def producer(self) -> tuple[LogKey, int, int]:
-        return self.commit.key, self.producer_id, self.header[10]
+        return self.commit.key, self.producer_id, self.header[Field.PRODUCER_EPOCH]
 
     @property
     def producer_id(self) -> int:
-        return self.header[9]
+        return self.header[Field.PRODUCER_ID]
 
     @property
     def sequence(self) -> int:
-        return self.header[11]
+        return self.header[Field.BASE_SEQUENCE]
 
     def stop_timer(self) -> None:
         if self.timer is not None:
@@ -102,6 +101,8 @@ class CoordinatorCommitter:
 
     After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
     """
+
+    adds_to_transactions = False
 
     def __init__(
         self,
@@ -145,7 +146,7 @@ class CoordinatorCommitter:
             pending = self._pending[stored] = _Pending(
                 partition.topic, stored, header, commit, options, on_result, span
             )
-            if header[5] & TRANSACTIONAL_MASK:
+            if header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK:
                 self._prepare_transactional(pending, options.additions.get(partition))
             if self._failing_since_s < inf:
                 self._start_timer(pending)
@@ -158,9 +159,7 @@ class CoordinatorCommitter:
         if (pending := self._pending.pop(stored, None)) is not None:
             pending.stop_timer()
 
-    def _prepare_transactional(
-        self, pending: _Pending, added: asyncio.Future[CommitResult | None] | None
-    ) -> None:
+    def _prepare_transactional(self, pending: _Pending, added: Addition | None) -> None:
         pending.transactional_id, pending.added = pending.options.transactional_id, added
         sequence = pending.sequence
         # Where partitions are added implicitly, each transaction has its own epoch.
@@ -239,7 +238,9 @@ class CoordinatorCommitter:
             code, base_offset, time_ms, log_start_offset = result
             if not code:
                 produced_bytes[pending.topic] += pending.stored.size_bytes
-                self._on_committed(pending.commit.key, base_offset + pending.header[6] + 1)
+                self._on_committed(
+                    pending.commit.key, base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
+                )
                 if has_unverified:
                     self._unverified.pop(pending.producer, None)
                 self._complete(

@@ -36,17 +36,17 @@ class FollowSession:
         self._position_of = position_of
         self._on_opening = on_opening
         self._id: int | None = None
-        self._untold: dict[LogKey, None] = {}
+        self._dirty: dict[LogKey, None] = {}
         self._waiting: asyncio.Timeout | None = None
 
     @property
     def has_news(self) -> bool:
         """Whether a position, or the absence of a log, is untold."""
-        return bool(self._untold)
+        return bool(self._dirty)
 
     def tell(self, key: LogKey) -> None:
         """Sends a log's position with the next request. One that waits for updates is cancelled."""
-        self._untold[key] = None
+        self._dirty[key] = None
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
             waiting.reschedule(0)
@@ -59,11 +59,11 @@ class FollowSession:
         """
         opens, session = self._id is None, self._id or secrets.randbits(62) + 1
         if opens:
-            self._untold = dict.fromkeys(self._on_opening())
-        told = list(islice(self._untold, COORDINATOR_REQUEST.most))
+            self._dirty = dict.fromkeys(self._on_opening())
+        told = list(islice(self._dirty, COORDINATOR_REQUEST.most))
         positions, forgotten = [], []
         for key in told:
-            del self._untold[key]
+            del self._dirty[key]
             if (position := self._position_of(key)) is None:
                 forgotten.append(key)
             else:
@@ -88,5 +88,5 @@ class FollowSession:
             self._id = None
         finally:
             self._waiting = None
-            self._untold.update(dict.fromkeys(told))
+            self._dirty.update(dict.fromkeys(told))
         return []

@@ -179,14 +179,14 @@ class WalCache:
     def _free_memory(self) -> None:
         """Frees a little more than it must, so that small extents share a write. The newest waits for its readers."""
         self.give_way()
-        most_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
+        max_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
         while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
             taken = [self._take_oldest()]
             size_bytes = len(taken[0][1])
-            while self._in_memory and size_bytes < min(most_bytes, _MEMORY_BYTES // 64):
+            while self._in_memory and size_bytes < min(max_bytes, _MEMORY_BYTES // 64):
                 taken.append(self._take_oldest())
                 size_bytes += len(taken[-1][1])
-            if self._try_disk(taken, size_bytes, most_bytes):
+            if self._try_disk(taken, size_bytes, max_bytes):
                 continue
             if not self._in_memory:
                 newest, data = taken.pop()
@@ -198,14 +198,14 @@ class WalCache:
                 return
 
     def _try_disk(
-        self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, most_bytes: int
+        self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, max_bytes: int
     ) -> bool:
         """After a disk error the files are deleted, leaving the space to the logs."""
         if size_bytes > self._limit_bytes:
             return False
         self._shrink_to(self._limit_bytes - size_bytes)
         try:
-            spill = self._spill_to_extend(most_bytes)
+            spill = self._spill_to_extend(max_bytes)
             position = spill.file.append([data for _, data in taken], size_bytes)
         except (OSError, TooManyOpenFilesError) as error:
             if not self._is_failing:
@@ -223,11 +223,11 @@ class WalCache:
         self._spilled_extents += len(taken)
         return True
 
-    def _spill_to_extend(self, most_bytes: int) -> _Spill:
+    def _spill_to_extend(self, max_bytes: int) -> _Spill:
         """Files are evicted whole, so each must be a small part of the cache."""
         if self._spills:
             last = self._spills[-1]
-            if last.file.size_bytes < most_bytes and last.file.path.exists():
+            if last.file.size_bytes < max_bytes and last.file.path.exists():
                 return last
         self.directory.mkdir(exist_ok=True)
         path = self.directory / segment_file_name(next(self._serials), LOG_SUFFIX)

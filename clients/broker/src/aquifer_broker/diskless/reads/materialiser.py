@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn
 
@@ -37,33 +36,33 @@ _DOWNLOAD_BYTES: Final = 4 << 20
 _DOWNLOAD_BATCHES: Final = 256
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MaterialiserResources:
-    """Shared by all partitions of a broker that have their WAL files in one store."""
-
-    downloads: WalDownloads
-    cache: WalCache
-    metadata: RemoteLogMetadataManager
-    tasks: TaskOwner
-
-
 class Materialiser:
     """Implements `RecordSource` for one partition. It has a task only to report a failed download."""
 
-    __slots__ = ("_has_loss", "_log", "_reports", "_shared")
+    __slots__ = ("_cache", "_downloads", "_has_loss", "_log", "_metadata", "_reports", "_tasks")
 
-    def __init__(self, log: Log, shared: MaterialiserResources) -> None:
+    def __init__(
+        self,
+        log: Log,
+        downloads: WalDownloads,
+        cache: WalCache,
+        metadata: RemoteLogMetadataManager,
+        tasks: TaskOwner,
+    ) -> None:
         self._log = log
-        self._shared = shared
+        self._downloads = downloads
+        self._cache = cache
+        self._metadata = metadata
+        self._tasks = tasks
         self._has_loss = False
         self._reports: dict[Coordinates, asyncio.Task[None] | AquiferError] = {}
 
     def from_memory(self, segment: WalBatches, batches: range) -> bytes:
         # `read` notices a repair.
-        return b"" if self._has_loss else segment.materialise(batches, self._shared.cache.find)
+        return b"" if self._has_loss else segment.materialise(batches, self._cache.find)
 
     def prepare(self, segment: WalBatches, batches: range) -> Missing | None:
-        has, downloads = self._shared.cache.has, self._shared.downloads
+        has, downloads = self._cache.has, self._downloads
         missing = next(
             (numbered for numbered in segment.stored(batches) if not has(*numbered[1][:3])), None
         )
@@ -73,7 +72,7 @@ class Materialiser:
         report = self._reports.get(stored)
         if report is None and (failure := downloads.failure_of(stored)) is not None:
             work = self._keep_report(segment, number, stored, failure)
-            report = self._reports[stored] = self._shared.tasks.start(work)
+            report = self._reports[stored] = self._tasks.start(work)
         if isinstance(report, AquiferError):
             return None
         if report is None:
@@ -84,7 +83,7 @@ class Materialiser:
     async def read(self, segment: WalBatches, batches: range) -> bytes:
         found: dict[tuple[WalFileId, int], Buffer] = {}
         for _, stored in segment.stored(batches):
-            if (data := await self._shared.cache.load(stored)) is None:
+            if (data := await self._cache.load(stored)) is None:
                 break
             found[stored[:2]] = data
         records = segment.materialise(batches, partial(_find, found))
@@ -99,7 +98,7 @@ class Materialiser:
         batches = segment.limited(batches[:_DOWNLOAD_BATCHES], _DOWNLOAD_BYTES)
         offsets = range(segment.offsets[batches.start], segment.offsets[batches.stop])
         cause = telemetry.ReadCause(self._log.topic_id_partition, offsets)
-        has, request = self._shared.cache.has, self._shared.downloads.request
+        has, request = self._cache.has, self._downloads.request
         return {
             stored: request(stored, cause)
             for number, stored in segment.stored(batches)
@@ -141,7 +140,7 @@ class Materialiser:
         outcome = "unavailable"
         if isinstance(error, RemoteResourceNotFoundError | CorruptDataError):
             outcome = "failed" if isinstance(error, CorruptDataError) else "not_found"
-            await refresh_release(log, self._shared.metadata)
+            await refresh_release(log, self._metadata)
             if segment.offsets[number] < log.diskless.released_offset:
                 log.serve_remotely_below(log.diskless.released_offset)
         self._check_local(segment, number)

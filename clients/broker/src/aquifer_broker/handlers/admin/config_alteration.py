@@ -110,7 +110,7 @@ class ConfigAlteration:
             validate_topic_configs(
                 after,
                 defaults=config.log_defaults,
-                wal_available=self._services.wal is not None,
+                wal_available=bool(self._services.wal_writers),
                 remote_storage_available=config.remote_storage_enabled,
                 before=before,
             )

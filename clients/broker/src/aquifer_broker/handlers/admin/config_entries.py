@@ -10,16 +10,16 @@ from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.declared import declared_configs
 from aquifer_core.config.definitions import ConfigType, Definition
-from aquifer_core.config.topic import TOPIC_DEFINITIONS, is_coordinated
+from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
 from aquifer_broker.config.connection_keys import listener_limit_definition
 from aquifer_broker.config.group_keys import GROUP_DEFINITIONS
-from aquifer_broker.diskless.coordinated.replicas import MIN_INSYNC_REPLICAS, shown_min_insync
 from aquifer_broker.log.config import parse_server_defaults
 
 
@@ -43,7 +43,7 @@ _TYPE_NUMBERS: Final[Mapping[ConfigType, int]] = {
     ConfigType.LIST: 7,
     ConfigType.CLASS: 8,
 }
-_LEAST_PLAIN_DOUBLE: Final = 0.001
+_MIN_PLAIN_DOUBLE: Final = 0.001
 _Layer = tuple[_Source, str, str | None]
 """Source, name there, value."""
 
@@ -79,16 +79,16 @@ def topic_entries(
     keep their spelling, as in Kafka's CreateTopics response.
     """
     names = set(wanted) if wanted is not None else None
-    declared = declared_configs(configs)
+    declared, shown = declared_configs(configs), kind_of(configs).shown_configs(view, configs)
     entries = []
     for name, definition in TOPIC_DEFINITIONS.items():
         if names is None or name in names:
             layers = _topic_layers(config, dynamic, declared, definition)
             if name in configs and name not in declared:
                 layers = [(_Source.DEFAULT, name, configs[name])]
-            if name == MIN_INSYNC_REPLICAS and is_coordinated(configs):
+            if name in shown:
                 source = _Source.TOPIC if name in declared else _Source.DEFAULT
-                layers = [(source, name, str(shown_min_insync(view, configs)))]
+                layers = [(source, name, shown[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
     for name in sorted(declared.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
         # An earlier release can have stored a name that is too long for a response.
@@ -174,7 +174,7 @@ def _canonical(definition: Definition, text: str) -> str | None:
     with suppress(InvalidConfigurationError):
         value = definition.parse(text)
         # Java and Python write such numbers differently, and declarations have both spellings.
-        if isinstance(value, float) and 0 < value < _LEAST_PLAIN_DOUBLE:
+        if isinstance(value, float) and 0 < value < _MIN_PLAIN_DOUBLE:
             return text.strip()
         return config_text(value)
     return text

@@ -1,18 +1,19 @@
 """DeleteRecords and OffsetForLeaderEpoch."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Container
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import structlog
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
-from aquifer_broker.log.base import Log
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -26,27 +27,18 @@ _TO_HIGH_WATERMARK = -1
 _Key = tuple[str, int]
 
 
-@dataclass(frozen=True, slots=True)
-class _Deletion:
-    """A log start that the leader raises."""
+_P = TypeVar("_P", bound=Partition)
+_Results = dict[_Key, int | ErrorCode]
+"""The low watermark, or the error, of each partition."""
 
-    partition: Replica
+
+@dataclass(frozen=True, slots=True)
+class _Deletion(Generic[_P]):
+    """A new log start that has passed Kafka's checks."""
+
+    partition: _P
     leader_epoch: int
     offset: int
-
-    async def low_watermark(self, deadline_s: float) -> int | ErrorCode:
-        """Waits until every live replica has raised its log start too."""
-        partition, epoch = self.partition, self.leader_epoch
-        try:
-            async with asyncio.timeout_at(deadline_s):
-                await partition.wait_until(
-                    lambda: not partition.leads_in(epoch) or partition.low_watermark >= self.offset
-                )
-        except TimeoutError:
-            return ErrorCode.request_timed_out
-        if not partition.leads_in(epoch):
-            return ErrorCode.not_leader_or_follower
-        return partition.low_watermark if partition.log.is_online else ErrorCode.kafka_storage_error
 
 
 class DeleteRecordsHandler:
@@ -64,133 +56,127 @@ class DeleteRecordsHandler:
             for topic in call.body.topics
             for partition in topic.partitions
         }
-        results = await self._delete_coordinated(offsets)
-        offsets = {key: offset for key, offset in offsets.items() if key not in results}
-        admitted = await call.pace.map(self._admit, list(offsets.items()))
-        await self._services.logs.declare_starts(
-            [
-                (deletion.partition.topic_id_partition, deletion.offset)
-                for deletion in admitted
-                if isinstance(deletion, _Deletion)
-            ]
+        behind = await self._services.partitions.catch_up(
+            (name, (index,)) for name, index in offsets if self._may_delete(name)
         )
-        deletions = []
-        for wanted in admitted:
-            deletions.append(
-                await self._delete(wanted) if isinstance(wanted, _Deletion) else wanted
-            )
+        results: _Results = {}
+        admitted: dict[Sequencer, dict[_Key, _Deletion[Any]]] = defaultdict(dict)
+        starts = []
+        for key, offset in offsets.items():
+            if isinstance(deletion := self._admit(key, offset, behind), ErrorCode):
+                results[key] = deletion
+            else:
+                admitted[kind_of_log(deletion.partition.log).sequencer][key] = deletion
+                starts.append((deletion.partition.topic_id_partition, deletion.offset))
             await call.pace.pause()
-        for key, deletion in zip(offsets, await self._checkpointed(deletions), strict=True):
-            results[key] = await _deletion_result(key[1], deletion, deadline_s)
-            await call.pace.pause()
+        await self._services.logs.declare_starts(starts)
+        results |= await self._delete_in_journal(admitted[Sequencer.BATCH_COORDINATOR])
+        results |= await self._delete_at_leaders(admitted[Sequencer.LEADER], call, deadline_s)
 
         def answer(topic: Any) -> dict[str, Any]:
-            partitions = [
-                results[topic.name, partition.partition_index] for partition in topic.partitions
-            ]
+            indexes = (partition.partition_index for partition in topic.partitions)
+            partitions = [_result(index, results[topic.name, index]) for index in indexes]
             return {"name": topic.name, "partitions": partitions}
 
         return {"topics": await call.pace.map(answer, call.body.topics)}
-
-    async def _delete_coordinated(self, offsets: dict[_Key, int]) -> dict[_Key, dict[str, Any]]:
-        """The results of the coordinated partitions. All their log starts reach the journal together."""
-        partitions = self._services.partitions
-        offsets = {key: offset for key, offset in offsets.items() if self._may_delete(key[0])}
-        behind = await partitions.catch_up((name, (index,)) for name, index in offsets)
-        tasks = {}
-        async with asyncio.TaskGroup() as group:
-            for key, offset in offsets.items():
-                hosted = partitions.get(*key)
-                if key not in behind and hosted is not None and hosted.log.config.is_coordinated:
-                    tasks[key] = group.create_task(self._raise_in_journal(hosted, offset))
-        results = {key: _result(key[1], task.result()) for key, task in tasks.items()}
-        return results | {key: _result(key[1], ErrorCode.not_leader_or_follower) for key in behind}
-
-    async def _raise_in_journal(self, hosted: Partition, offset: int) -> int | ErrorCode:
-        log, remote = hosted.log, self._services.remote
-        if remote is None or not hosted.serves_consumers:
-            return ErrorCode.not_leader_or_follower
-        if isinstance(start := _new_start(log, offset), ErrorCode):
-            return start
-        await self._services.logs.declare_starts([(hosted.topic_id_partition, start)])
-        try:
-            await log.increase_log_start_offset(start, reason="DeleteRecords")
-        except UnavailableError:
-            return ErrorCode.request_timed_out
-        if hosted.is_leader:
-            remote.log_start_raised(log, hosted.leader_epoch)
-        return log.log_start_offset
-
-    async def _checkpointed(
-        self, deletions: list[_Deletion | ErrorCode]
-    ) -> list[_Deletion | ErrorCode]:
-        try:
-            if any(isinstance(deletion, _Deletion) for deletion in deletions):
-                await self._services.logs.write_checkpoints()
-        except AquiferError:
-            failed = ErrorCode.kafka_storage_error
-            return [
-                failed if isinstance(deletion, _Deletion) else deletion for deletion in deletions
-            ]
-        return deletions
 
     def _may_delete(self, topic: str) -> bool:
         holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
         return not (topic in INTERNAL_TOPICS or holds_metadata)
 
-    def _admit(self, wanted: tuple[_Key, int]) -> _Deletion | ErrorCode:
-        (topic, partition), offset = wanted
-        if not self._may_delete(topic):
+    def _admit(
+        self, key: _Key, offset: int, behind: Container[_Key]
+    ) -> _Deletion[Partition] | ErrorCode:
+        """Makes Kafka's checks, for every kind of topic."""
+        if not self._may_delete(key[0]):
             return ErrorCode.invalid_topic_exception
-        hosted = self._services.partitions.leader(topic, partition)
-        if isinstance(hosted, ErrorCode):
+        if key in behind:
+            return ErrorCode.not_leader_or_follower
+        if isinstance(hosted := self._services.partitions.serving(*key), ErrorCode):
             return hosted
-        if isinstance(start := _new_start(hosted.log, offset), ErrorCode):
-            return start
-        return _Deletion(hosted, hosted.leader_epoch, start)
+        log = hosted.log
+        if log.config.compact and not log.config.delete:
+            return ErrorCode.policy_violation
+        if offset == _TO_HIGH_WATERMARK:
+            offset = log.high_watermark
+        elif not 0 <= offset <= log.high_watermark:
+            return ErrorCode.offset_out_of_range
+        return _Deletion(hosted, hosted.leader_epoch, offset)
 
-    async def _delete(self, deletion: _Deletion) -> _Deletion | ErrorCode:
+    async def _delete_in_journal(self, deletions: dict[_Key, _Deletion[Partition]]) -> _Results:
+        """Raises the log starts concurrently, so that they reach the journal together."""
+
+        async def delete(hosted: Partition, offset: int) -> int | ErrorCode:
+            try:
+                await hosted.log.increase_log_start_offset(offset, reason="DeleteRecords")
+            except UnavailableError:
+                return ErrorCode.request_timed_out
+            if hosted.is_leader and (remote := self._services.remote) is not None:
+                remote.log_start_raised(hosted.log, hosted.leader_epoch)
+            return hosted.log.log_start_offset
+
+        async with asyncio.TaskGroup() as group:
+            tasks = {
+                key: group.create_task(delete(deletion.partition, deletion.offset))
+                for key, deletion in deletions.items()
+            }
+        return {key: task.result() for key, task in tasks.items()}
+
+    async def _delete_at_leaders(
+        self, deletions: dict[_Key, _Deletion[Replica]], call: Call, deadline_s: float
+    ) -> _Results:
+        """Raises the log starts, checkpoints them, and waits for the followers."""
+        results: _Results = {}
+        for key, deletion in deletions.items():
+            if error := await self._raise_start(deletion):
+                results[key] = error
+            await call.pace.pause()
+        if not (raised := [key for key in deletions if key not in results]):
+            return results
         try:
-            return await self._raise_start(deletion)
+            await self._services.logs.write_checkpoints()
+        except AquiferError:
+            return results | dict.fromkeys(raised, ErrorCode.kafka_storage_error)
+        for key in raised:
+            results[key] = await _low_watermark(deletions[key], deadline_s)
+            await call.pace.pause()
+        return results
+
+    async def _raise_start(self, deletion: _Deletion[Replica]) -> ErrorCode:
+        hosted, epoch, offset = deletion.partition, deletion.leader_epoch, deletion.offset
+        log = hosted.log
+        try:
+            if offset > max(log.recovery_point, log.log_start_offset):
+                # The log start is stored elsewhere. If a power failure left the log ending below it,
+                # new records would count as deleted.
+                await log.flush()
+            if hosted.is_sealed or not hosted.leads_in(epoch):
+                return ErrorCode.not_leader_or_follower
+            if await log.increase_log_start_offset(offset, reason="DeleteRecords"):
+                remote = self._services.remote
+                if remote is not None and log.tiering_enabled:
+                    remote.log_start_raised(log, epoch)
         except AquiferError as failure:
             return error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
         except Exception:
-            logger.exception(
-                "delete_records_failed", partition=str(deletion.partition.topic_id_partition)
-            )
+            logger.exception("delete_records_failed", partition=str(hosted.topic_id_partition))
             return ErrorCode.unknown_server_error
-
-    async def _raise_start(self, deletion: _Deletion) -> _Deletion | ErrorCode:
-        hosted, epoch, offset = deletion.partition, deletion.leader_epoch, deletion.offset
-        log = hosted.log
-        if offset > max(log.recovery_point, log.log_start_offset):
-            # The log start is stored elsewhere. If a power failure left the log ending below it,
-            # new records would count as deleted.
-            await log.flush()
-        if hosted.is_sealed or not hosted.leads_in(epoch):
-            return ErrorCode.not_leader_or_follower
-        if await log.increase_log_start_offset(offset, reason="DeleteRecords"):
-            remote = self._services.remote
-            if remote is not None and log.tiering_enabled:
-                remote.log_start_raised(log, epoch)
-        return deletion
+        return ErrorCode.none
 
 
-def _new_start(log: Log, offset: int) -> int | ErrorCode:
-    """The log start offset that a request asks for, after Kafka's checks."""
-    if log.config.compact and not log.config.delete:
-        return ErrorCode.policy_violation
-    if offset == _TO_HIGH_WATERMARK:
-        return log.high_watermark
-    return offset if 0 <= offset <= log.high_watermark else ErrorCode.offset_out_of_range
-
-
-async def _deletion_result(
-    index: int, deletion: _Deletion | ErrorCode, deadline_s: float
-) -> dict[str, Any]:
-    if isinstance(deletion, ErrorCode):
-        return _result(index, deletion)
-    return _result(index, await deletion.low_watermark(deadline_s))
+async def _low_watermark(deletion: _Deletion[Replica], deadline_s: float) -> int | ErrorCode:
+    """Waits until every live replica has raised its log start too."""
+    partition, epoch = deletion.partition, deletion.leader_epoch
+    try:
+        async with asyncio.timeout_at(deadline_s):
+            await partition.wait_until(
+                lambda: not partition.leads_in(epoch) or partition.low_watermark >= deletion.offset
+            )
+    except TimeoutError:
+        return ErrorCode.request_timed_out
+    if not partition.leads_in(epoch):
+        return ErrorCode.not_leader_or_follower
+    return partition.low_watermark if partition.log.is_online else ErrorCode.kafka_storage_error
 
 
 def _result(index: int, result: int | ErrorCode) -> dict[str, Any]:

@@ -159,7 +159,7 @@ class TopicCreation:
         validate_topic_configs(
             configs,
             defaults=self._services.config.log_defaults,
-            wal_available=self._services.wal is not None,
+            wal_available=bool(self._services.wal_writers),
             remote_storage_available=self._services.config.remote_storage_enabled,
         )
 

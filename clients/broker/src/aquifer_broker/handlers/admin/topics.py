@@ -9,11 +9,11 @@ import structlog
 from aquifer_core.bounds.stored import TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicResult
 from aquifer_core.config.declared import configs_to_store
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.admin.config_entries import topic_entries
 from aquifer_broker.handlers.admin.config_resources import dynamic_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, creation_error_code
@@ -78,10 +78,9 @@ class CreateTopicsHandler:
         )
         configs = configs_to_store(topic.configs)
         # A large response omits the topics. The metadata service may have chosen the mode.
-        if result.topic is not None and is_coordinated(result.topic.configs):
-            configs = dict(result.topic.configs)
-        if is_coordinated(configs):
-            replicas = 1  # the home, as in Metadata responses
+        stored = configs if result.topic is None else dict(result.topic.configs)
+        if not kind_of(stored).is_replicated:
+            configs, replicas = stored, 1  # the home, as in Metadata responses
         return {
             "name": topic.name,
             "topic_id": result.topic_id or KafkaUuid.ZERO,

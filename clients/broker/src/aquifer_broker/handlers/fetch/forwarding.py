@@ -12,7 +12,8 @@ from aquifer_core.errors import UnavailableError
 from kio.schema.errors import ErrorCode
 from kio.schema.offset_for_leader_epoch.v4.response import OffsetForLeaderEpochResponse
 
-from aquifer_broker.diskless.zones import is_diskless, zone_of
+from aquifer_broker.cluster.topic_kind import kind_of
+from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -45,7 +46,7 @@ class LeaderForwarding(Generic[Response]):
         for requested, answered in zip(call.body.topics, response["topics"], strict=True):
             await call.pace.pause()
             topic = self._services.topic_of(requested)
-            if topic is None or not is_diskless(topic):
+            if topic is None or not kind_of(topic.configs).is_diskless:
                 continue
             for wanted, result in zip(requested.partitions, answered["partitions"], strict=True):
                 index = result.get("partition_index", result.get("partition"))

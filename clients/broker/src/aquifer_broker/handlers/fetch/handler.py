@@ -19,7 +19,7 @@ from typing import Final, cast
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.request import FetchRequest as FollowerRequest
 
-from aquifer_broker.diskless.zones import zone_of
+from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.fetch.catch_up import FetchCatchUp
 from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote

@@ -18,7 +18,6 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.base import Log
-from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
@@ -192,14 +191,14 @@ class ListOffsetsHandler:
         if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
         found = await _ANSWERS[special](lookup)
-        if special is _Special.MAX_TIMESTAMP and isinstance(lookup.log, Tail):
+        if special is _Special.MAX_TIMESTAMP:
             found = await self._with_remote_maximum(lookup, found)
         return found if special in _UNBOUNDED else _bounded(lookup, found)
 
     async def _with_remote_maximum(self, lookup: _Lookup, local: _Found) -> _Found:
-        """A new copy begins after the tiered records, and must answer as an old one does."""
+        """Looks for a larger timestamp in remote storage, if the log's search begins there."""
         log, remote = lookup.log, self._services.remote
-        if remote is None or log.log_start_offset >= log.local_log_start_offset:
+        if remote is None or log.max_timestamp_start_offset >= log.local_log_start_offset:
             return local
         async with lookup.searches.remote:
             timestamps = await remote.max_timestamps(log)

@@ -3,29 +3,26 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Self
 
 import structlog
 from aquifer_core.cluster_metadata.topology import PartitionInfo
-from aquifer_core.cluster_metadata.zones import zone_broker
 from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.diskless.zones import brokers_by_zone, is_diskless
+from aquifer_broker.cluster.topic_kind import kind_of, kind_of_log
 from aquifer_broker.handlers.fetch.forwarding import is_beyond_leader
 from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.writer import BufferChain
-from aquifer_broker.replication.hosted_partitions import opens_on_demand
 from aquifer_broker.replication.partition import Partition, Role
 from aquifer_broker.replication.replica import Replica
-from aquifer_broker.replication.selector import follower_in_rack
+from aquifer_broker.replication.selector import RackConsumer
 
 logger = structlog.get_logger(__name__)
 
@@ -126,7 +123,7 @@ class FetchPass:
         self._reader = reader
         self._isolation = isolation
         self._is_committed = isolation is FetchIsolation.TXN_COMMITTED
-        self._is_aside = services.view.is_aside
+        self._is_draining = services.view.is_draining
         self._rack = rack
         self._remaining_bytes = max_bytes
         self._min_one_batch = True
@@ -137,11 +134,19 @@ class FetchPass:
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
         self.unsure: list[PartitionRead] = []
-        self._is_like_kafkajs = is_like_kafkajs
-        self._redirected = set() if redirected is None else redirected
         self._has_waited = False
         self._has_zone = has_zone
-        self._listener = listener
+        self._consumer: RackConsumer | None = None
+        if rack:
+            self._consumer = RackConsumer(
+                view=services.view,
+                rack=rack,
+                listener=listener,
+                has_zone=has_zone,
+                has_selector=bool(services.config.replica_selector),
+                is_like_kafkajs=is_like_kafkajs,
+                redirected=set() if redirected is None else redirected,
+            )
 
     def __enter__(self) -> Self:
         return self
@@ -179,7 +184,7 @@ class FetchPass:
             logger.exception("read_failed", partition=str(target.topic))
             read.error = ErrorCode.unknown_server_error
         if read.diverging or read.error is ErrorCode.offset_out_of_range:
-            await self._doubt(read, hosted)
+            await self._confirm_out_of_range(read, hosted)
         return read
 
     def resume(self, read: PartitionRead, offset: int) -> bool:
@@ -191,7 +196,7 @@ class FetchPass:
         hosted, basis = read.hosted, read.basis
         if hosted is None or basis is None or read.end_offset != offset:
             return False
-        if basis[0] is not hosted.role or basis[1] is not hosted.info or self._is_aside:
+        if basis[0] is not hosted.role or basis[1] is not hosted.info or self._is_draining:
             return False
         target = read.target
         # An older epoch may end before this offset.
@@ -234,7 +239,7 @@ class FetchPass:
 
     def _find(self, read: PartitionRead) -> Partition | None:
         """The partition to read; None if the outcome is already set."""
-        if self._is_aside and self._sends_away(read.target):
+        if self._is_draining and self._sends_away(read.target):
             read.error = ErrorCode.not_leader_or_follower
             return None
         hosted = self._locate(read.target)
@@ -250,8 +255,9 @@ class FetchPass:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None
         return topic is not None and self._services.sends_away(topic, target.partition)
 
-    async def _doubt(self, read: PartitionRead, hosted: Partition) -> None:
-        if hosted.log.config.is_coordinated:
+    async def _confirm_out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
+        """Keeps a log that merely lags from resetting a consumer's position."""
+        if not kind_of_log(hosted.log).is_replicated:
             self.unsure.append(read)
         elif not hosted.is_leader and not await self._leader_agrees(hosted, read.target):
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
@@ -259,15 +265,12 @@ class FetchPass:
 
     def _opens_on_demand(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None
-        return topic is not None and opens_on_demand(topic)
+        return topic is not None and not kind_of(topic.configs).is_replicated
 
-    @cached_property
-    def _rack_brokers(self) -> Sequence[int]:
-        zones = brokers_by_zone(self._services.view, self._listener, coordinated=True)
-        return zones.get(self._rack or "", ())
-
-    def _stands_in(self, topic: str) -> bool:
-        return self._has_zone and is_diskless(self._services.view.topic(topic))
+    def _stands_in(self, name: str) -> bool:
+        """Whether Metadata may have named this broker to the consumer in place of the leader."""
+        topic = self._services.view.topic(name) if self._has_zone else None
+        return topic is not None and kind_of(topic.configs).is_diskless
 
     async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
         """A consumer that takes this broker for the leader would only come back here."""
@@ -379,26 +382,12 @@ class FetchPass:
 
     def _redirects(self, read: PartitionRead, hosted: Partition) -> bool:
         """Sends the consumer to a broker in its rack (KIP-392)."""
-        services, log, offset = self._services, hosted.log, read.target.fetch_offset
-        if not self._rack or offset < log.log_start_offset:
+        offset, has_epoch = read.target.fetch_offset, read.target.current_leader_epoch >= 0
+        if self._consumer is None or offset < hosted.log.log_start_offset:
             return False
-        if log.config.is_coordinated:
-            if self._is_like_kafkajs and read.target.current_leader_epoch < 0:
-                # It would wait five minutes for a read replica that has left the cluster.
-                return False
-            # A consumer that is out of range elsewhere returns here, and must be told so.
-            if hosted.is_assigned_leader and not self._has_zone and offset <= log.log_end_offset:
-                chosen = zone_broker(log.topic_id_partition.topic, hosted.info, self._rack_brokers)
-                read.preferred_replica = None if chosen == hosted.info.leader else chosen
-        elif isinstance(hosted, Replica) and (
-            services.config.replica_selector or log.config.diskless_enable
-        ):
-            read.preferred_replica = follower_in_rack(hosted, services.view, self._rack, offset)
-        if read.preferred_replica is None:
-            return False
-        if log.config.is_coordinated and read.target.current_leader_epoch < 0:
-            # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
-            self._redirected ^= {read.target.topic}
-            if read.target.topic not in self._redirected:
-                read.preferred_replica, read.error = None, ErrorCode.not_leader_or_follower
-        return True
+        chosen = hosted.select_read_replica(self._consumer, offset, has_epoch=has_epoch)
+        if isinstance(chosen, ErrorCode):
+            read.error = chosen
+        else:
+            read.preferred_replica = chosen
+        return chosen is not None

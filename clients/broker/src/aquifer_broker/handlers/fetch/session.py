@@ -111,7 +111,7 @@ class FetchSession:
         """Gives the other partitions their turn at a limited response."""
         entry.rank = next(self._ranks)
 
-    def doubt_all(self) -> None:
+    def invalidate(self) -> None:
         """Makes the next pass look up and read every partition."""
         for entry in self.entries():
             entry.topic = entry.read = entry.answer = None
@@ -147,7 +147,7 @@ class FetchSession:
         """Lets go of all partitions, so that their appends cost nothing until the next fetch."""
         for entry in self.entries():
             entry.watch(None)
-        self.doubt_all()
+        self.invalidate()
 
     def close(self) -> None:
         """Ends the session."""

@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 from aquifer_core.bounds.requests import FETCH_SESSION_PARTITIONS
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.diskless.zones import zone_of
+from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.fetch.session import FetchSession
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Client
@@ -45,7 +45,7 @@ class _Slot:
 
     Attributes:
         client: The connection that last used it; None once that has ended or turned to another session.
-        circumstances: All that a read depends on, but that no partition reports.
+        cache_key: All that a read depends on, but that no partition reports.
     """
 
     session: FetchSession = field(default_factory=FetchSession)
@@ -56,7 +56,7 @@ class _Slot:
     weight: int = 0
     is_busy: bool = False
     used_s: float = 0.0
-    circumstances: tuple[object, ...] = ()
+    cache_key: tuple[object, ...] = ()
 
 
 class SessionCache:
@@ -107,7 +107,7 @@ class SessionCache:
                 # As in Kafka, a session ends with its last partition.
                 self._take_id(slot)
             session.epoch = next_session_epoch(epoch)
-            self._check_circumstances(slot, call)
+            self._check_cache_key(slot, call)
             response: FetchResponse = await fetch(call)
             if "session_id" not in response:
                 self._on_throttled(slot, response)
@@ -148,9 +148,9 @@ class SessionCache:
         self._by_client.move_to_end(client)
         return slot
 
-    def _check_circumstances(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+    def _check_cache_key(self, slot: _Slot, call: Call[FetchRequest]) -> None:
         body, version = call.body, call.version
-        circumstances = (
+        cache_key = (
             self._changes,
             # The port spreads the sessions over the interval.
             (self._now_s() + call.client.port) // _REREAD_S,
@@ -161,9 +161,9 @@ class SessionCache:
             body.isolation_level,
             hash(body.rack_id) if version >= RACK_SINCE else None,
         )
-        if circumstances != slot.circumstances:
-            slot.circumstances = circumstances
-            slot.session.doubt_all()
+        if cache_key != slot.cache_key:
+            slot.cache_key = cache_key
+            slot.session.invalidate()
 
     def _on_throttled(self, slot: _Slot, response: FetchResponse) -> None:
         slot.session.take_back_answer()
@@ -208,7 +208,7 @@ class SessionCache:
         if slot.session.id:
             self._unlink(slot)
             slot.session.suspend()
-            slot.circumstances = ()
+            slot.cache_key = ()
             self._suspended[slot] = None
         else:
             self._drop(slot)

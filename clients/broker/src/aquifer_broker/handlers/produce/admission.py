@@ -11,23 +11,25 @@ from aquifer_core.ports import Clock
 
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
 from aquifer_broker.log.append.request_work import RequestWork
+from aquifer_broker.log.append.validation import check_append_size
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
 from aquifer_broker.protocol.messages.produce import ZSTD_SINCE, ProduceRequest, key_of
+from aquifer_broker.transactions.appender import checked_id
 
 _MAX_NAMED_RECORDS: Final = 1000
 
 
 class BatchAdmission:
-    """Validates one batch at a time, in the order of the calls."""
+    """Makes Kafka's checks of a batch for every kind of topic, one batch at a time and in the order of the calls."""
 
-    __slots__ = ("_allow_zstd", "_lock", "_now_ms", "_records_to_name", "_repeats", "_work")
+    __slots__ = ("_allow_zstd", "_id", "_lock", "_now_ms", "_records_to_name", "_repeats", "_work")
 
     def __init__(self, call: Call[ProduceRequest], clock: Clock) -> None:
         body, version, client = call.body, call.version, call.client
-        self._now_ms = clock.now_ms()
+        self._now_ms, self._id = clock.now_ms(), body.transactional_id
         self._allow_zstd = version >= ZSTD_SINCE
         self._work = RequestWork((client.principal, client.host))
         self._records_to_name = _MAX_NAMED_RECORDS
@@ -41,13 +43,16 @@ class BatchAdmission:
             BATCHES_PER_PARTITION.check(self._repeats[key, index])
 
     async def validate(self, records: bytes, config: LogConfig) -> RecordBatch:
-        """As `validate_client_batch_async`. Errors name 1,000 records in all, and then one each."""
+        """Checks the format, size, timestamps, keys and transactional id. The sequencer checks producer and transaction state.
+
+        The errors of a request name 1,000 records in all, and then one each.
+        """
         if self._lock is not None:
             await self._lock.acquire()
         try:
             if self._work.has_had_its_turn():
                 await self._work.let_others_run()
-            return await validate_client_batch_async(
+            batch = await validate_client_batch_async(
                 records, config, self._now_ms, allow_zstd=self._allow_zstd, work=self._work
             )
         except (InvalidRecordError, InvalidTimestampError) as error:
@@ -57,6 +62,10 @@ class BatchAdmission:
         finally:
             if self._lock is not None:
                 self._lock.release()
+        check_append_size(batch.size_bytes, config)
+        if batch.is_transactional:
+            checked_id(self._id)
+        return batch
 
 
 def _batches_by_partition(

@@ -9,20 +9,20 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
-from aquifer_core.ids import TopicIdPartition, shared_partition
+from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
+from aquifer_broker.cluster.topic_kind import Sequencer, kind_of
 from aquifer_broker.config.topic_config import effective_log_config
-from aquifer_broker.diskless.messages import CommitResult, ProduceOptions
+from aquifer_broker.diskless.committer import Addition, CommitResult, ProduceOptions
 from aquifer_broker.diskless.telemetry import produce_span
 from aquifer_broker.diskless.windows import SentBatch
 from aquifer_broker.diskless.writer import WalWriter, Write, WriteRequest
-from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.log.append.validation import check_append_size
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest
 from aquifer_broker.transactions.appender import IMPLICIT_ADD_FROM_VERSION, checked_id
@@ -40,52 +40,68 @@ class DisklessWrites:
     """Hands batches to the WAL writer. Any broker can do that.
 
     Attributes:
-        batches: Those handed over so far.
+        batches: The batches handed over so far.
     """
 
-    def __init__(
-        self, services: BrokerServices, client: Client, admission: BatchAdmission, span: trace.Span
-    ) -> None:
+    def __init__(self, services: BrokerServices, client: Client, span: trace.Span) -> None:
         self.batches: list[SentBatch] = []
         self._span = span
         self._services = services
         self._client = client
-        self._admission = admission
         self._request: WriteRequest | None = None
-        self._configured: tuple[TopicInfo, LogConfig, WalWriter] | None = None
+        self._configured: tuple[TopicInfo, tuple[LogConfig, WalWriter]] | None = None
         self._log_append_time_topics: set[str] = set()
-        self._additions: dict[TopicIdPartition, asyncio.Future[CommitResult | None]] = {}
+        self._additions: dict[TopicIdPartition, Addition] = {}
 
-    async def add(
-        self, body: ProduceRequest, version: int, topic: TopicInfo, index: int, records: bytes
-    ) -> Callable[[], PartitionResponse]:
-        """Returns a function that gives the partition's response once the future of `seal` is done.
+    def destination(self, topic: TopicInfo) -> tuple[LogConfig, WalWriter]:
+        """The config that a topic's batches must meet, and their writer.
 
         Raises:
-            AquiferError: The batch or its transactional id is invalid, or this broker cannot write WAL files.
+            UnavailableError: This broker cannot write WAL files.
         """
         if self._configured is None or self._configured[0] is not topic:
-            self._configured = self._configure(topic)
-        _, config, writer = self._configured
-        batch = await self._admission.validate(records, config)
-        partition = shared_partition(topic.topic_id.raw, topic.name, index)
-        check_append_size((sent := SentBatch.of(partition, batch)).size_bytes, config)
-        if config.is_coordinated:
-            await self.drain(partition, batch)
-        self.batches.append(sent)
-        request = self._request = self._request or self._begin(body, version)
-        if batch.is_transactional and config.is_coordinated:
+            services = self._services
+            config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
+            if (writer := services.wal_writers.get(kind_of(topic.configs).sequencer)) is None:
+                raise UnavailableError(
+                    f"broker {services.config.node_id} cannot write WAL files;"
+                    " set remote.log.storage.enable=true and the storage endpoints"
+                )
+            if config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
+                self._log_append_time_topics.add(topic.name)
+            self._configured = topic, (config, writer)
+        return self._configured[1]
+
+    async def add(
+        self,
+        call: Call[ProduceRequest],
+        writer: WalWriter,
+        partition: TopicIdPartition,
+        batch: RecordBatch,
+    ) -> Callable[[], PartitionResponse]:
+        """Buffers a validated batch. The function returned gives its response once the future of `seal` is done."""
+        self.batches.append(SentBatch.of(partition, batch))
+        request = self._request = self._request or self._begin(call.body, call.version)
+        if batch.is_transactional and not writer.adds_to_transactions:
             return await self._add_transactional(writer, partition, batch, request)
         return partial(_response, await writer.add(partition, batch, request))
 
-    async def drain(self, partition: TopicIdPartition, batch: RecordBatch) -> None:
-        """Keeps a batch behind the producer's leader-based ones after the topic was switched or converted.
+    async def drain(
+        self, partition: TopicIdPartition, batch: RecordBatch, writer: WalWriter | None
+    ) -> None:
+        """Keeps a batch for another writer, or for none, behind the producer's leader-based batches.
+
+        There are such batches after the topic was switched to classic or converted.
 
         Raises:
             NotLeaderError: One of those failed.
         """
-        wal = self._services.wal
-        if wal is not None and not await wal.drain(partition, batch, self._client):
+        former = self._services.wal_writers.get(Sequencer.LEADER, writer)
+        if (
+            former
+            and former is not writer
+            and not await former.drain(partition, batch, self._client)
+        ):
             raise NotLeaderError("an earlier batch of this producer failed")
 
     def seal(self) -> asyncio.Future[None] | None:
@@ -97,19 +113,6 @@ class DisklessWrites:
             done.add_done_callback(lambda _: span.end())
         return done
 
-    def _configure(self, topic: TopicInfo) -> tuple[TopicInfo, LogConfig, WalWriter]:
-        services = self._services
-        config = _log_config(tuple(topic.configs.items()), services.config.log_defaults)
-        writer = services.coordinated_wal if config.is_coordinated else services.wal
-        if writer is None:
-            raise UnavailableError(
-                f"broker {services.config.node_id} cannot write WAL files;"
-                " set remote.log.storage.enable=true and the storage endpoints"
-            )
-        if config.is_coordinated and config.message_timestamp_type is TimestampType.LOG_APPEND_TIME:
-            self._log_append_time_topics.add(topic.name)
-        return topic, config, writer
-
     async def _add_transactional(
         self,
         writer: WalWriter,
@@ -117,7 +120,7 @@ class DisklessWrites:
         batch: RecordBatch,
         request: WriteRequest,
     ) -> Callable[[], PartitionResponse]:
-        """A coordinated partition is added to the transaction during the upload. If that fails, the writer fails the batches behind it."""
+        """Adds the partition to the transaction during the upload. If that fails, the writer fails the batches behind it."""
         appender = self._services.transactions.appender
         key, version = checked_id(request.options.transactional_id), request.options.version
         if version < IMPLICIT_ADD_FROM_VERSION:

@@ -16,18 +16,18 @@ from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
+from aquifer_core.ids import shared_partition
 from aquifer_rpc.telemetry.sampling import current_rule
 from kio.schema.errors import ErrorCode
 from opentelemetry.trace import INVALID_SPAN, Span
 
+from aquifer_broker.cluster.topic_kind import TopicKind, kind_of
 from aquifer_broker.diskless.windows import ProducerWindows
-from aquifer_broker.diskless.zones import is_diskless
 from aquifer_broker.handlers.produce.admission import BatchAdmission
 from aquifer_broker.handlers.produce.diskless import DisklessWrites
 from aquifer_broker.handlers.produce.gaps import SequencedBatch, SequenceGaps, sequenced_batches
-from aquifer_broker.handlers.produce.moves import has_moved, named_endpoints, sent_away
+from aquifer_broker.handlers.produce.moves import named_endpoints, sent_away
 from aquifer_broker.handlers.produce.tracing import ProduceSampler, ProduceTrace
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
@@ -62,8 +62,7 @@ class _Target(NamedTuple):
 
     key: TopicKey
     topic: TopicInfo | ErrorCode
-    is_diskless: bool = False
-    is_coordinated: bool = False
+    kind: TopicKind = TopicKind()
 
 
 class ProduceHandler:
@@ -71,6 +70,7 @@ class ProduceHandler:
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
+        self._node_id = services.config.node_id
         self._gaps = SequenceGaps()
         self._sampler = ProduceSampler(current_rule())
 
@@ -87,18 +87,15 @@ class ProduceHandler:
         if self._sampler.takes(body, version):
             traced = ProduceTrace(body, version, self._services.find_topic)
             span = traced.span
-        diskless = DisklessWrites(self._services, call.client, admission, span)
+        diskless = DisklessWrites(self._services, call.client, span)
         targets = [self._target(key_of(topic, version)) for topic in body.topic_data]
-        if body.transactional_id is not None or not all(target.is_diskless for target in targets):
+        if body.transactional_id is not None or not all(
+            target.kind.is_diskless for target in targets
+        ):
             call.client.may_pause = False
         appends = (
             self._append(
-                call,
-                target,
-                data,
-                admission=admission,
-                commits=commits,
-                diskless=diskless,
+                call, target, data, admission=admission, commits=commits, diskless=diskless
             )
             for topic, target in zip(body.topic_data, targets, strict=True)
             for data in topic.partition_data
@@ -168,10 +165,17 @@ class ProduceHandler:
         try:
             admission.check_repeats(key, data.index)
             if isinstance(hosted, TopicInfo):
-                return await diskless.add(body, version, hosted, data.index, data.records)
-            epoch, acks_all = hosted.leader_epoch, body.acks == _ALL
-            batch = await admission.validate(data.records, hosted.log.config)
-            await diskless.drain(hosted.topic_id_partition, batch)
+                config, writer = diskless.destination(hosted)
+                partition = shared_partition(hosted.topic_id.raw, hosted.name, data.index)
+            else:
+                config, writer = hosted.log.config, None
+                partition, epoch = hosted.topic_id_partition, hosted.leader_epoch
+            batch = await admission.validate(data.records, config)
+            await diskless.drain(partition, batch, writer)
+            if writer is not None:
+                return await diskless.add(call, writer, partition, batch)
+            assert isinstance(hosted, Replica)
+            acks_all = body.acks == _ALL
             info = await self._services.transactions.appender.append(
                 hosted,
                 batch,
@@ -206,7 +210,6 @@ class ProduceHandler:
         if (
             code is ErrorCode.not_leader_or_follower
             and isinstance(topic, TopicInfo)
-            and target.is_coordinated
             and (info := topic.partition(index))
         ):
             return sent_away(self._services, call, topic, info)
@@ -217,7 +220,7 @@ class ProduceHandler:
         if (topic.name if topic else key) in INTERNAL_TOPICS:
             return _Target(key, ErrorCode.invalid_topic_exception)
         if topic is not None:
-            return _Target(key, topic, is_diskless(topic), is_coordinated(topic.configs))
+            return _Target(key, topic, kind_of(topic.configs))
         if isinstance(key, str):
             return _Target(key, ErrorCode.unknown_topic_or_partition)
         return _Target(key, ErrorCode.unknown_topic_id)
@@ -225,7 +228,7 @@ class ProduceHandler:
     def _leader_or_refusal(
         self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
     ) -> Replica | TopicInfo | ErrorCode:
-        """A diskless partition needs no leader here, and yields its topic."""
+        """Finds the replica that takes a batch. For a diskless partition, which needs none here, it returns the topic."""
         acks = call.request.body.acks
         if acks not in _ACKS:
             return ErrorCode.invalid_required_acks
@@ -234,11 +237,12 @@ class ProduceHandler:
         topic = target.topic
         if not isinstance(topic, TopicInfo):
             return topic
-        if target.is_diskless and (info := topic.partition(data.index)) is not None:
+        services, kind = self._services, target.kind
+        if kind.is_diskless and (info := topic.partition(data.index)) is not None:
             # With acks=0 a refusal would lose the batch.
             is_sent_away = acks != 0 and (
-                (self._services.view.is_aside and self._services.sends_away(topic, data.index))
-                or (target.is_coordinated and has_moved(self._services, call, topic, info))
+                (services.view.is_draining and services.sends_away(topic, data.index))
+                or kind.has_moved(services.view, call, topic, info, self._node_id)
             )
             return ErrorCode.not_leader_or_follower if is_sent_away else topic
         return self._services.partitions.leader(topic.name, data.index)

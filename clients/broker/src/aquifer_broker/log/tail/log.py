@@ -26,6 +26,7 @@ from aquifer_core.segment import LogSegmentData
 from aquifer_broker.log.base import Log, admit_always
 from aquifer_broker.log.base_state import BaseState
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.log.diskless.export import describe_from, materialised_data
 from aquifer_broker.log.diskless.search import find_newest, search_batches
 from aquifer_broker.log.producers.outcomes import with_outcomes
@@ -145,6 +146,32 @@ class Tail(Log):
     def close(self) -> None:
         """Marks the tail as no longer on this broker, which fails later reads."""
         self._is_online = False
+
+    def is_older_than(self, segment: WalBatches, wal_epoch: int, time_ms: int) -> bool:
+        """A new home's segment is young, but its batches need not be."""
+        return segment.started_ms <= time_ms or segment.predates(wal_epoch, time_ms)
+
+    async def limit_rolled_batches(self, max_batches: int, in_use_since_ms: int) -> int:
+        """Keeps the newest that fit. Tiering normally keeps them few."""
+        kept = 0
+        for segment in self.diskless.all[-2::-1]:
+            is_needed = (
+                segment.has_fillers or segment.is_folded or segment.started_ms > in_use_since_ms
+            )
+            if is_needed or kept + len(segment.files) <= max_batches:
+                kept += len(segment.files)
+            elif segment.end_offset > self.diskless.released_offset:
+                self.fold(segment)
+            else:
+                self.serve_remotely_below(segment.end_offset)
+                await self.apply_local_retention()
+                break
+        return kept
+
+    @property
+    def max_timestamp_start_offset(self) -> int:
+        """A new tail begins after the tiered records, and must answer as an old one does."""
+        return self.log_start_offset
 
     async def catch_up(self) -> None:
         await self._journal.catch_up()

@@ -6,6 +6,7 @@ from dataclasses import fields, replace
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
@@ -26,7 +27,7 @@ class HostedRoles:
         )
         for hosted in partitions:
             log = hosted.log
-            has_role = hosted.is_leader or not log.config.is_coordinated
+            has_role = hosted.is_leader or kind_of_log(log).is_replicated
             if has_role and log.tiering_enabled and not log.lacks_leader_epochs:
                 yield self.role_of(hosted)
 

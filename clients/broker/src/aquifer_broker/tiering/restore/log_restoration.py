@@ -19,6 +19,7 @@ from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.replication.awaited_logs import AwaitedLog
@@ -178,8 +179,8 @@ class LogRestoration:
 
     def _is_lost(self, log: Log, offset: int) -> bool:
         """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not this log waits."""
-        is_final = log.config.is_coordinated and not self._metadata.uses_metadata_topic
-        return is_final or log.losses.gap_at(offset) is not None
+        may_wait = kind_of_log(log).is_replicated or self._metadata.uses_metadata_topic
+        return not may_wait or log.losses.gap_at(offset) is not None
 
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
         """Ignores a recorded log start above the log's end if the log has records of a later leader than the one that recorded it."""

@@ -1,4 +1,4 @@
-"""Keeps the clients of diskless topics within their availability zone."""
+"""Reads the availability zone that a client of diskless topics names in its `client.id`."""
 
 import re
 from collections.abc import Iterable
@@ -6,9 +6,6 @@ from functools import lru_cache
 from typing import Final
 
 import structlog
-from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.cluster_metadata.zones import by_zone, serving
-from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.cluster.view import ClusterView
@@ -16,16 +13,6 @@ from aquifer_broker.cluster.view import ClusterView
 logger = structlog.get_logger(__name__)
 
 _ZONE: Final = re.compile(r"diskless_az=([^,;\s]+)")
-
-
-def is_diskless(topic: TopicInfo | None) -> bool:
-    """Whether new records of a topic go to WAL files."""
-    return topic is not None and diskless_mode(topic.configs) is not None
-
-
-def has_coordinated_topics(view: ClusterView) -> bool:
-    """Whether the cluster has any."""
-    return any(is_coordinated(topic.configs) for topic in view.topics.values())
 
 
 def zone_of(client_id: str | None) -> str | None:
@@ -47,11 +34,10 @@ def named_rack(marked: str, racks: Iterable[str]) -> str | None:
     return rack
 
 
-def brokers_by_zone(
-    view: ClusterView, listener: str, *, coordinated: bool
-) -> dict[str, tuple[int, ...]]:
-    """The brokers that can serve a kind of diskless topic through a listener."""
-    return by_zone(serving(view.brokers.values(), coordinated=coordinated), listener)
+def client_rack(view: ClusterView, client_id: str | None) -> str | None:
+    """The rack that a `client.id` names, if a broker has it."""
+    marked = zone_of(client_id)
+    return marked and named_rack(marked, (broker.rack for broker in view.brokers.values()))
 
 
 @lru_cache(maxsize=1024)

@@ -6,9 +6,8 @@ from statistics import mean
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.zones import brokers_by_zone
 from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate, Endpoint
-from aquifer_core.cluster_metadata.zones import zone_leader
+from aquifer_core.cluster_metadata.zones import by_zone, zone_leader
 from aquifer_metadata.domain.leadership import created
 from aquifer_metadata.domain.placement import spread
 
@@ -39,7 +38,7 @@ def test_an_uploader_commits_to_one_leader_per_zone_on_average(zones, factor):
     view, partitions = place(zones, factor)
     leaders = defaultdict(set)
     for partition, zone in product(partitions, set(zones)):
-        uploader = zone_leader(partition, brokers_by_zone(view, "CLIENT", coordinated=False)[zone])
+        uploader = zone_leader(partition, by_zone(view.brokers.values(), "CLIENT")[zone])
         assert zones[uploader] == zone or factor < len(set(zones))
         leaders[uploader].add(partition.leader)
     assert mean(map(len, leaders.values())) <= len(set(zones))

@@ -1,13 +1,11 @@
-"""Commit requests and their results, as they travel between brokers.
+"""CommitRequest requests and their results, as they travel between brokers.
 
 Results are separate requests in the opposite direction rather than responses, so that a partition
 whose followers are slow delays no other. Either message may be lost; the uploader then resends.
 """
 
-import asyncio
 import struct
-from collections.abc import Container, Iterator, Mapping
-from types import MappingProxyType
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
@@ -15,34 +13,18 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, Coordinates
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.diskless.committer import CommitResult, ProduceOptions
+
 _COMMIT: Final = struct.Struct(f">16siii{PLACEHOLDER_BYTES}s?40s?hi")
 _RESULT: Final = struct.Struct(">40shqqqi")
 
 
-class ProduceOptions(NamedTuple):
-    """What the leader or coordinator needs to know of a Produce request.
-
-    Attributes:
-        log_append_time_topics: Of coordinated topics; a leader knows the timestamp type itself.
-        additions: Coordinated partitions that are added to the transaction during the upload, each with its failure or None.
-    """
-
-    acks_all: bool
-    version: int
-    transactional_id: str | None = None
-    log_append_time_topics: Container[str] = ()
-    additions: Mapping[TopicIdPartition, "asyncio.Future[CommitResult | None]"] = MappingProxyType(
-        {}
-    )
-
-
-class Commit(NamedTuple):
+class CommitRequest(NamedTuple):
     """Asks a leader to append one placeholder.
 
     Attributes:
         first_leader_epoch: The epoch that the first attempt was addressed to.
-        predecessor: The producer's previous batch, if it had no result yet. An idempotent batch names
-            itself if an earlier one failed: with any predecessor, it must continue the sequence.
+        predecessor: As in `StoredBatch`.
     """
 
     topic_id: KafkaUuid
@@ -54,16 +36,6 @@ class Commit(NamedTuple):
     options: ProduceOptions
 
 
-class CommitResult(NamedTuple):
-    """The outcome of one batch, with the fields of a Produce response."""
-
-    error: ErrorCode
-    message: str | None = None
-    base_offset: int = -1
-    log_append_time_ms: int = -1
-    log_start_offset: int = -1
-
-
 def encode_commit(  # noqa: PLR0917
     partition: TopicIdPartition,
     leader_epoch: int,
@@ -72,7 +44,7 @@ def encode_commit(  # noqa: PLR0917
     predecessor: Coordinates | None,
     options: ProduceOptions,
 ) -> bytes:
-    """The fields of a `Commit`. A request is a concatenation of these."""
+    """The fields of a `CommitRequest`. A request is a concatenation of these."""
     length, text = _encode_text(options.transactional_id)
     fixed = _COMMIT.pack(
         partition.topic_id.raw,
@@ -89,14 +61,14 @@ def encode_commit(  # noqa: PLR0917
     return fixed + text
 
 
-def decode_commits(data: memoryview) -> Iterator[Commit]:
+def decode_commits(data: memoryview) -> Iterator[CommitRequest]:
     """The commits of a request, in order."""
     while data:
         topic_id, partition, epoch, first_epoch, batch, follows, previous, acks, version, length = (
             _COMMIT.unpack_from(data)
         )
         transactional_id, data = _decode_text(data[_COMMIT.size :], length)
-        yield Commit(
+        yield CommitRequest(
             KafkaUuid(topic_id),
             partition,
             epoch,
@@ -108,7 +80,7 @@ def decode_commits(data: memoryview) -> Iterator[Commit]:
 
 
 def encode_result(stored: Coordinates, result: CommitResult) -> bytes:
-    """A request is a concatenation of these."""
+    """Encodes one result. A request is a concatenation of these."""
     length, text = _encode_text(result.message)
     return _RESULT.pack(stored.encode(), result.error, *result[2:], length) + text
 

@@ -17,8 +17,8 @@ from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.diskless.coordinated.copy import Copy, DivergedError
 from aquifer_broker.diskless.coordinated.end_offsets import EndOffsets
+from aquifer_broker.diskless.coordinated.followed_log import DivergedError, FollowedLog
 from aquifer_broker.diskless.coordinated.rereading import EntryReader
 from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
@@ -39,7 +39,7 @@ _RESTARTS: Final = 32
 _STEP_BYTES: Final = 256 << 10
 
 
-class Copies:
+class FollowedLogs:
     """`loops`, entered by the owner, do the work."""
 
     def __init__(
@@ -56,13 +56,13 @@ class Copies:
         self._partitions = partitions
         self._bootstrap = bootstrap
         self._tasks = tasks
-        self._copies: dict[LogKey, Copy] = {}
-        self._paused: set[Copy] = set()
-        self._behind: set[Copy] = set()
+        self._logs: dict[LogKey, FollowedLog] = {}
+        self._paused: set[FollowedLog] = set()
+        self._behind: set[FollowedLog] = set()
         self._restarts = asyncio.Semaphore(_RESTARTS)
         self._progress = LogWaiters()
         self._sweeps = Sweeps()
-        self._session = FollowSession(client, self._position_of, self._doubt_all)
+        self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(client)
         self._follower = SupervisedLoop(
             "coordinated copies", self._follow, interval_s=MAX_WAIT_S, backoff_max_s=_RETRY_S
@@ -70,10 +70,10 @@ class Copies:
         self.loops = (
             self._follower,
             self._ends.loop,
-            SupervisedLoop("coordinated bounds", self._tend, interval_s=1.0),
+            SupervisedLoop("coordinated bounds", self._evict_idle, interval_s=1.0),
         )
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
-        partitions.catch_up_copies = self.catch_up
+        partitions.catch_up_tails = self.catch_up
 
     @property
     def is_failing(self) -> bool:
@@ -93,9 +93,9 @@ class Copies:
                 request = self._session.requests + 1
                 for key in keys.keys() & ends.keys():
                     checks[key] = partial(self._has_reached, key, ends[key], request)
-                    if (copy := self._copies.get(key)) is not None:
-                        copy.wanted_in = request
-                        self._tell(key)
+                    if (followed := self._logs.get(key)) is not None:
+                        followed.wanted_in = request
+                        self._mark_dirty(key)
                 for check in checks.values():
                     await self._progress.wait_until(check)
         return {
@@ -104,11 +104,11 @@ class Copies:
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
         """Call before a producer is told of its batch, whose entry may reach the copy later."""
-        copy = self._copies.get(key)
-        if copy is not None and end_offset > (log := copy.log).acknowledged_end:
+        followed = self._logs.get(key)
+        if followed is not None and end_offset > (log := followed.log).acknowledged_end:
             log.acknowledged_end = end_offset
             if end_offset > log.log_end_offset:
-                self._behind.add(copy)
+                self._behind.add(followed)
                 # Fetch sessions must no longer take the partition for idle.
                 log.waiters.wake()
 
@@ -129,89 +129,89 @@ class Copies:
                 followed.log.acknowledged_end = 0
             self._behind -= ends.keys()
 
-    async def await_mirror(self, copy: Copy) -> None:
+    async def await_mirror(self, followed: FollowedLog) -> None:
         """See `Journal`."""
-        end_offset = copy.log.log_end_offset
-        await self.catch_up_one(copy)
-        if (await self._client.sync([copy.key], mirrored=True))[0] < end_offset:
-            raise _unavailable(copy, "has not mirrored")
+        end_offset = followed.log.log_end_offset
+        await self.catch_up_one(followed)
+        if (await self._client.sync([followed.key], mirrored=True))[0] < end_offset:
+            raise _unavailable(followed, "has not mirrored")
 
-    async def catch_up_one(self, copy: Copy) -> None:
+    async def catch_up_one(self, followed: FollowedLog) -> None:
         """See `Journal`."""
-        if await self.catch_up([copy.log.topic_id_partition]) or copy.is_closed:
-            raise _unavailable(copy, "has not sent")
+        if await self.catch_up([followed.log.topic_id_partition]) or followed.is_closed:
+            raise _unavailable(followed, "has not sent")
 
-    async def raise_start(self, copy: Copy, offset: int) -> None:
+    async def raise_start(self, followed: FollowedLog, offset: int) -> None:
         """See `Journal`."""
-        if offset <= copy.log.log_start_offset:
+        if offset <= followed.log.log_start_offset:
             return
-        copy.wanted_start = max(copy.wanted_start, offset)
-        self._tell(copy.key)
+        followed.wanted_start = max(followed.wanted_start, offset)
+        self._mark_dirty(followed.key)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
                 await self._progress.wait_until(
-                    lambda: copy.log.log_start_offset >= offset or copy.is_closed
+                    lambda: followed.log.log_start_offset >= offset or followed.is_closed
                 )
-        if copy.log.log_start_offset < offset:
-            raise _unavailable(copy, "has not recorded")
+        if followed.log.log_start_offset < offset:
+            raise _unavailable(followed, "has not recorded")
 
     def _has_reached(self, key: LogKey, end_offset: int, request: int) -> bool:
-        copy = self._copies.get(key)
-        return copy is not None and copy.has_reached(end_offset, request)
+        followed = self._logs.get(key)
+        return followed is not None and followed.has_reached(end_offset, request)
 
     def _add(self, partition: Partition) -> None:
         if not isinstance(partition, CoordinatedPartition):
             return
         key = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
-        copy = self._copies.get(key)
-        if copy is None or copy.partition is not partition:
+        followed = self._logs.get(key)
+        if followed is None or followed.partition is not partition:
             self._remove(partition.topic_id_partition, False)
-            copy = self._copies[key] = Copy(partition, self._downloads)
-            partition.log.journal = _Link(self, copy)
-        if copy.known is None or copy.proposal() is not None:
-            self._tell(key)
+            followed = self._logs[key] = FollowedLog(partition, self._downloads)
+            partition.log.journal = _Link(self, followed)
+        if followed.journal_bounds is None or followed.proposal() is not None:
+            self._mark_dirty(key)
 
     def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
-        copy = self._copies.pop(log_key(partition.topic_id, partition.partition), None)
-        if copy is not None:
-            copy.is_closed = True
-            self._behind.discard(copy)
-            self._tell(copy.key)
+        followed = self._logs.pop(log_key(partition.topic_id, partition.partition), None)
+        if followed is not None:
+            followed.is_closed = True
+            self._behind.discard(followed)
+            self._mark_dirty(followed.key)
             self._progress.wake()
 
-    def _discard(self, copy: Copy, *, reopen: bool) -> None:
-        self._remove(copy.log.topic_id_partition, False)
-        self._partitions.discard_copy(copy.partition, reopen=reopen)
+    def _discard(self, followed: FollowedLog, *, reopen: bool) -> None:
+        self._remove(followed.log.topic_id_partition, False)
+        self._partitions.discard_tail(followed.partition, reopen=reopen)
 
-    def _tell(self, key: LogKey) -> None:
+    def _mark_dirty(self, key: LogKey) -> None:
         self._session.tell(key)
         self._follower.wake()
 
     def _position_of(self, key: LogKey) -> Position | None:
-        copy = self._copies.get(key)
-        return None if copy is None or copy in self._paused else copy.position()
+        followed = self._logs.get(key)
+        return None if followed is None or followed in self._paused else followed.position()
 
-    def _doubt_all(self) -> Iterable[LogKey]:
-        for copy in self._copies.values():
-            copy.doubt()
-        return self._copies
+    def _mark_all_unverified(self) -> Iterable[LogKey]:
+        for followed in self._logs.values():
+            followed.mark_unverified()
+        return self._logs
 
-    async def _tend(self) -> None:
+    async def _evict_idle(self) -> None:
         """Drops idle copies, and repeats what the coordinator has not taken."""
-        if not self._sweeps.is_due(len(self._copies)):
+        if not self._sweeps.is_due(len(self._logs)):
             return
         now_s = asyncio.get_running_loop().time()
-        for copy in tuple(self._copies.values()):
-            partition = copy.partition
+        for followed in tuple(self._logs.values()):
+            partition = followed.partition
             if partition.was_read:
-                partition.was_read, copy.read_s = False, now_s
-            if now_s - copy.read_s >= _IDLE_S and not partition.is_assigned:
-                self._discard(copy, reopen=False)
-            elif copy.known is None or copy.proposal() is not None:
-                self._tell(copy.key)
+                partition.was_read, followed.read_s = False, now_s
+            if now_s - followed.read_s >= _IDLE_S and not partition.is_assigned:
+                self._discard(followed, reopen=False)
+            elif followed.journal_bounds is None or followed.proposal() is not None:
+                self._mark_dirty(followed.key)
 
     async def _follow(self) -> None:
-        if not (self._copies or self._session.has_news):
+        if not (self._logs or self._session.has_news):
             return
         await self._apply_all(await self._session.updates())
         self._behind = {
@@ -227,38 +227,38 @@ class Copies:
         size_bytes = 0
         for update in updates:
             self._session.tell(update.key)
-            copy = self._copies.get(update.key)
-            if copy is not None and copy not in self._paused:
-                self._apply(copy, update)
+            followed = self._logs.get(update.key)
+            if followed is not None and followed not in self._paused:
+                self._apply(followed, update)
             if (size_bytes := size_bytes + len(update.entries)) > _STEP_BYTES:
                 size_bytes = 0
                 await asyncio.sleep(0)
 
-    def _apply(self, copy: Copy, update: Update) -> None:
-        if copy.log.log_end_offset < update.bounds.released_offset:
-            if copy.partition.is_ready:
-                self._discard(copy, reopen=True)
+    def _apply(self, followed: FollowedLog, update: Update) -> None:
+        if followed.log.log_end_offset < update.bounds.released_offset:
+            if followed.partition.is_ready:
+                self._discard(followed, reopen=True)
             else:
-                self._pause(copy, update.bounds)
+                self._pause(followed, update.bounds)
             return
         try:
-            if copy.apply(update):
-                self._partitions.reconsider(copy.partition)
+            if followed.apply(update):
+                self._partitions.reconsider(followed.partition)
         except DivergedError as error:
-            partition = str(copy.log.topic_id_partition)
+            partition = str(followed.log.topic_id_partition)
             logger.error("copy_diverged_from_journal", partition=partition, error=str(error))
-            self._discard(copy, reopen=True)
+            self._discard(followed, reopen=True)
         except AquiferError as error:
-            _log_failure(copy, error)
-            self._pause(copy, None)
+            _log_failure(followed, error)
+            self._pause(followed, None)
         else:
-            copy.updated_in = self._session.requests
-            copy.log.losses.load_failure = ""
+            followed.updated_in = self._session.requests
+            followed.log.losses.load_failure = ""
             if update.version < 0 and not update.entries:
                 # The coordinator did not find them, and asking again at once would spin.
-                self._pause(copy, None)
+                self._pause(followed, None)
 
-    def _pause(self, copy: Copy, restart_at: Bounds | None) -> None:
+    def _pause(self, followed: FollowedLog, restart_at: Bounds | None) -> None:
         """A copy that needs remote storage, or has failed, must not hold up the others."""
 
         async def work() -> None:
@@ -267,16 +267,16 @@ class Copies:
                     await asyncio.sleep(_RETRY_S)
                 else:
                     async with self._restarts:
-                        if not copy.is_closed:
-                            await copy.restart(restart_at, self._bootstrap)
+                        if not followed.is_closed:
+                            await followed.restart(restart_at, self._bootstrap)
             except (AquiferError, TimeoutError) as error:
-                _log_failure(copy, error)
+                _log_failure(followed, error)
                 await asyncio.sleep(_RETRY_S)
             finally:
-                self._paused.remove(copy)
-                self._tell(copy.key)
+                self._paused.remove(followed)
+                self._mark_dirty(followed.key)
 
-        self._paused.add(copy)
+        self._paused.add(followed)
         self._tasks.start(work())
 
 
@@ -284,34 +284,34 @@ class Copies:
 class _Link:
     """Implements `Journal`."""
 
-    copies: Copies
-    copy: Copy
+    logs: FollowedLogs
+    followed: FollowedLog
 
     async def catch_up(self) -> None:
-        await self.copies.catch_up_one(self.copy)
+        await self.logs.catch_up_one(self.followed)
 
     async def await_acknowledged(self) -> None:
-        await self.copies.await_acknowledged()
+        await self.logs.await_acknowledged()
 
     async def await_mirror(self) -> None:
-        await self.copies.await_mirror(self.copy)
+        await self.logs.await_mirror(self.followed)
 
     async def raise_start(self, offset: int) -> None:
-        await self.copies.raise_start(self.copy, offset)
+        await self.logs.raise_start(self.followed, offset)
 
     async def entries(self, offsets: range) -> bytes:
-        return await self.copies.reader.entries(self.copy.key, offsets)
+        return await self.logs.reader.entries(self.followed.key, offsets)
 
 
-def _unavailable(copy: Copy, what: str) -> UnavailableError:
+def _unavailable(followed: FollowedLog, what: str) -> UnavailableError:
     return UnavailableError(
-        f"the batch coordinator {what} the latest changes to {copy.log.topic_id_partition};"
+        f"the batch coordinator {what} the latest changes to {followed.log.topic_id_partition};"
         " check it and PostgreSQL"
     )
 
 
-def _log_failure(copy: Copy, error: Exception) -> None:
-    if not copy.is_closed:
-        partition = str(copy.log.topic_id_partition)
-        copy.log.losses.load_failure = cause = str(error) or "timed out"
+def _log_failure(followed: FollowedLog, error: Exception) -> None:
+    if not followed.is_closed:
+        partition = str(followed.log.topic_id_partition)
+        followed.log.losses.load_failure = cause = str(error) or "timed out"
         logger.warning("copy_not_updated", partition=partition, error=cause)

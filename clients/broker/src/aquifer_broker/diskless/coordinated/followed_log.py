@@ -18,11 +18,11 @@ class DivergedError(CorruptDataError):
     """The journal does not continue a copy, as after a rebuild that lost its last entries."""
 
 
-class Copy:
+class FollowedLog:
     """Applies updates, and knows what to tell the coordinator.
 
     Attributes:
-        known: The bounds in the last update; None before the first.
+        journal_bounds: The bounds in the last update; None before the first.
         wanted_start: The log start to propose.
         updated_in: The number of the request that brought the last update.
         wanted_in: The number of the earliest request whose update a reader waits for.
@@ -33,7 +33,7 @@ class Copy:
         self.partition: Final = partition
         self.log: Final = partition.log
         self.key: Final = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
-        self.known: Bounds | None = None
+        self.journal_bounds: Bounds | None = None
         self.wanted_start = 0
         self.updated_in = 0
         self.wanted_in = 0
@@ -41,43 +41,46 @@ class Copy:
         self.is_closed = False
         self._downloads = downloads
         self._version = -1
-        self._is_doubted = False
+        self._is_unverified = False
 
     def has_reached(self, end_offset: int, request: int) -> bool:
         """Whether it agrees with the journal up to an offset, and has the bounds as of a request."""
         is_current = self.partition.is_ready and self.updated_in >= request
-        return is_current and not self._is_doubted and self.log.log_end_offset >= end_offset
+        return is_current and not self._is_unverified and self.log.log_end_offset >= end_offset
 
-    def doubt(self) -> None:
+    def mark_unverified(self) -> None:
         """Asks for the last batch again, because another coordinator may have another journal."""
-        released_offset = 0 if self.known is None else self.known.released_offset
+        released_offset = 0 if self.journal_bounds is None else self.journal_bounds.released_offset
         if self.log.last_entry and self.log.log_end_offset > released_offset:
-            self._is_doubted, self._version = True, -1
+            self._is_unverified, self._version = True, -1
 
     def position(self) -> Position:
         """Where it stands, with the bounds that it proposes."""
-        offset = self.log.log_end_offset - self._is_doubted
+        offset = self.log.log_end_offset - self._is_unverified
         version = self._version if self.updated_in >= self.wanted_in else -1
         return Position(self.key, offset, version, self.proposal())
 
     def proposal(self) -> Bounds | None:
         """Bounds that the journal lacks. Any copy may raise the log start; the rest is up to the home."""
-        known, partition = self.known, self.partition
-        if known is None:
+        journal_bounds, partition = self.journal_bounds, self.partition
+        if journal_bounds is None:
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
-        bounds = known
-        if self.wanted_start > known.log_start_offset:
+        bounds = journal_bounds
+        if self.wanted_start > journal_bounds.log_start_offset:
             bounds = bounds._replace(log_start_offset=self.wanted_start)
-        if partition.is_assigned_leader and (epoch := partition.leader_epoch) >= known.leader_epoch:
+        if (
+            partition.is_assigned_leader
+            and (epoch := partition.leader_epoch) >= journal_bounds.leader_epoch
+        ):
             released = self.log.diskless.released_offset
-            if released > known.released_offset:
+            if released > journal_bounds.released_offset:
                 last = self.log.leader_epochs.epoch_for_offset(released - 1)
                 bounds = bounds._replace(
                     released_offset=released, released_epoch=-1 if last is None else last
                 )
-            if epoch > known.leader_epoch:
+            if epoch > journal_bounds.leader_epoch:
                 bounds = bounds._replace(leader_epoch=epoch)
-        return None if bounds is known else bounds
+        return None if bounds is journal_bounds else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
         """Empties the tail, so that it continues after the released records. Only until it is ready."""
@@ -92,7 +95,7 @@ class Copy:
             )
         else:
             self.log.restart_at(released, released)
-        self._version, self._is_doubted = -1, False
+        self._version, self._is_unverified = -1, False
 
     def apply(self, update: Update) -> bool:
         """Takes an update whose released offset the tail has reached. Returns whether the partition's role may change.
@@ -102,11 +105,11 @@ class Copy:
             CorruptDataError: An entry is damaged.
         """
         _, version, bounds, end_offset, entries = update
-        log, partition, has_new_bounds = self.log, self.partition, bounds != self.known
+        log, partition, has_new_bounds = self.log, self.partition, bounds != self.journal_bounds
         own_end = log.log_end_offset
         if has_new_bounds or end_offset < own_end:
             self._check_bounds(update)
-        if self._is_doubted or (entries and offset_of(entries) != own_end):
+        if self._is_unverified or (entries and offset_of(entries) != own_end):
             entries = self._continuation(update)
         if entries:
             expect = self._downloads.expect_soon if partition.is_ready else self._downloads.expect
@@ -115,13 +118,13 @@ class Copy:
         if bounds.log_start_offset > log.log_start_offset:
             log.move_log_start(min(bounds.log_start_offset, own_end), "the journal's log start")
         if has_new_bounds:
-            self.known = bounds
+            self.journal_bounds = bounds
             log.diskless.release(bounds.released_offset)
             if bounds.released_offset > bounds.log_start_offset:
                 log.update_highest_offset_in_remote_storage(bounds.released_offset - 1)
             log.journal_released_offset = bounds.released_offset
         log.hide_compactable()
-        is_complete = own_end == end_offset and not self._is_doubted
+        is_complete = own_end == end_offset and not self._is_unverified
         self._version = version if is_complete else -1
         if not is_complete or partition.joined_epoch == bounds.leader_epoch:
             return False
@@ -129,22 +132,22 @@ class Copy:
         return True
 
     def _check_bounds(self, update: Update) -> None:
-        known, bounds = self.known or Bounds(), update.bounds
+        journal_bounds, bounds = self.journal_bounds or Bounds(), update.bounds
         if update.end_offset < self.log.log_end_offset:
             raise DivergedError(
                 f"the journal ends at offset {update.end_offset}, the copy at {self.log.log_end_offset}"
             )
         if (
-            bounds.leader_epoch < known.leader_epoch
-            or bounds.log_start_offset < known.log_start_offset
-            or bounds.released_offset < known.released_offset
+            bounds.leader_epoch < journal_bounds.leader_epoch
+            or bounds.log_start_offset < journal_bounds.log_start_offset
+            or bounds.released_offset < journal_bounds.released_offset
         ):
-            raise DivergedError(f"the journal has gone back from {known} to {bounds}")
+            raise DivergedError(f"the journal has gone back from {journal_bounds} to {bounds}")
 
     def _continuation(self, update: Update) -> bytes:
         """The entries that follow the tail. Empty if the update answers the position of an earlier copy, and would leave a gap."""
         log = self.log
-        offset = log.log_end_offset - self._is_doubted
+        offset = log.log_end_offset - self._is_unverified
         entries = list(
             dropwhile(
                 lambda entry: batch_of(entry).last_offset < offset, split_entries(update.entries)
@@ -152,12 +155,12 @@ class Copy:
         )
         if not entries or offset_of(entries[0]) > offset:
             # Released entries cannot be compared, but they were mirrored, so no rebuild changes them.
-            self._is_doubted &= offset >= update.bounds.released_offset
+            self._is_unverified &= offset >= update.bounds.released_offset
             return b""
-        if self._is_doubted:
+        if self._is_unverified:
             if entries.pop(0) != log.last_entry:
                 raise DivergedError(f"the journal has another batch at offset {offset}")
-            self._is_doubted = False
+            self._is_unverified = False
         elif (base_offset := offset_of(entries[0])) < offset:
             if log.last_entry or log.log_start_offset < offset:
                 raise CorruptDataError(

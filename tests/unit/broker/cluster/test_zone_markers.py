@@ -1,7 +1,7 @@
 """The zone in a `client.id`."""
 
 import pytest
-from aquifer_broker.diskless.zones import named_rack, zone_of
+from aquifer_broker.cluster.zones import named_rack, zone_of
 from structlog.testing import capture_logs
 
 RACKS = ("eu-1", "eu-1-b", "eu-10", "")

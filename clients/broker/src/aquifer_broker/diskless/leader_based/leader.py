@@ -26,8 +26,13 @@ from aquifer_rpc.telemetry import semconv
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.messages import Commit, CommitResult, decode_commits, encode_result
-from aquifer_broker.diskless.outbox import Outbox
+from aquifer_broker.diskless.committer import CommitResult
+from aquifer_broker.diskless.leader_based.messages import (
+    CommitRequest,
+    decode_commits,
+    encode_result,
+)
+from aquifer_broker.diskless.leader_based.outbox import Outbox
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.telemetry import TRACER
 from aquifer_broker.log.values import AppendInfo
@@ -44,9 +49,9 @@ _GAP_WAIT_S: Final = 1.0
 _NEW_LOG_WAIT_S: Final = 10.0
 _REPLICATION_TIMEOUT_S: Final = 120.0
 
-Append = Callable[[Replica, Commit], Awaitable[AppendInfo]]
+Append = Callable[[Replica, CommitRequest], Awaitable[AppendInfo]]
 """The append path of classic Produce requests, transaction verification included."""
-_Commits = Sequence[tuple[Commit, Coordinates]]
+_Commits = Sequence[tuple[CommitRequest, Coordinates]]
 
 
 class CommitHandler:
@@ -94,7 +99,7 @@ class CommitHandler:
             if alone := await self._serve(sender, commits, may_wait=False):
                 await asyncio.wait(alone)
 
-    async def _serve_alone(self, sender: int, commit: Commit, stored: Coordinates) -> None:
+    async def _serve_alone(self, sender: int, commit: CommitRequest, stored: Coordinates) -> None:
         await self._serve(sender, [(commit, stored)], may_wait=True)
 
     async def _serve(
@@ -139,7 +144,7 @@ class CommitHandler:
         self._results.post(sender, encode_result(stored, result))
 
     async def _commit(
-        self, commit: Commit, stored: Coordinates, *, may_wait: bool
+        self, commit: CommitRequest, stored: Coordinates, *, may_wait: bool
     ) -> tuple[Replica, AppendInfo] | None:
         """None if nothing was appended because that takes a wait."""
         epoch = commit.leader_epoch
@@ -164,7 +169,7 @@ class CommitHandler:
             await self._await_predecessor(partition, commit, stored)
         return partition, await self._append(partition, commit)
 
-    async def _await_new_log(self, commit: Commit) -> None:
+    async def _await_new_log(self, commit: CommitRequest) -> None:
         """Waits while this broker creates a new partition's log.
 
         A refusal would make producers refresh metadata and upload again, which starves the creation.
@@ -184,7 +189,7 @@ class CommitHandler:
             created.set()
 
     async def _await_predecessor(
-        self, partition: Replica, commit: Commit, stored: Coordinates
+        self, partition: Replica, commit: CommitRequest, stored: Coordinates
     ) -> None:
         """Waits for an earlier batch, which may be travelling through another broker."""
         with suppress(TimeoutError):
@@ -200,7 +205,7 @@ class CommitHandler:
             raise UnavailableError("an earlier batch of this producer was not committed; retry")
 
 
-def _is_ready(partition: Replica, commit: Commit) -> bool:
+def _is_ready(partition: Replica, commit: CommitRequest) -> bool:
     """Whether the append can be decided now."""
     log = partition.log.diskless
     if not partition.leads_in(commit.leader_epoch):
@@ -210,7 +215,7 @@ def _is_ready(partition: Replica, commit: Commit) -> bool:
     return commit.predecessor is None or log.find(commit.predecessor) is not None
 
 
-def _check_history(partition: Replica, commit: Commit) -> None:
+def _check_history(partition: Replica, commit: CommitRequest) -> None:
     """Refuses a resend that an earlier leader may have appended before this replica's local log begins."""
     log = partition.log
     if commit.placeholder.producer_id >= 0 or commit.first_leader_epoch == commit.leader_epoch:
@@ -221,7 +226,7 @@ def _check_history(partition: Replica, commit: Commit) -> None:
         raise DeadlineExceededError("the leader changed; the batch may or may not be in the log")
 
 
-def _append_may_wait(partition: Replica, commit: Commit) -> bool:
+def _append_may_wait(partition: Replica, commit: CommitRequest) -> bool:
     """For the transaction's coordinator, a truncation or move of the log, or a flush."""
     log = partition.log
     return (

@@ -1,11 +1,10 @@
 """Sends clients to other brokers after this one has left the cluster, and before it closes."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.diskless.zones import has_coordinated_topics
 from aquifer_broker.protocol.channel import KafkaChannel
 from aquifer_broker.protocol.server import KafkaServer
 
@@ -17,12 +16,13 @@ _ANSWERING_S: Final = 2.0
 async def send_clients_away(
     view: ClusterView,
     servers: Collection[KafkaServer],
-    hurry: asyncio.Event,
+    skip_grace: asyncio.Event,
     *,
     node_id: int,
     is_stateless: bool,
+    has_homes: Callable[[], bool],
 ) -> None:
-    """Returns early if no other broker runs, or `hurry` is set.
+    """Returns early if no other broker runs, or `skip_grace` is set.
 
     Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet ones refresh their metadata when a connection
     ends, and this broker may be the only one that they know. So a broker whose address may never
@@ -37,13 +37,13 @@ async def send_clients_away(
 
     async def stay(seconds: float) -> None:
         for _ in range(round(seconds / _STEP_S)):
-            if hurry.is_set() or not has_others():
+            if skip_grace.is_set() or not has_others():
                 return
             await asyncio.sleep(_STEP_S)
 
-    if hurry.is_set() or not (is_stateless or has_coordinated_topics(view)) or not connections():
+    if skip_grace.is_set() or not (is_stateless or has_homes()) or not connections():
         return
-    await view.wait_until(lambda: view.is_aside or not has_others(), _REFUSING_S)
+    await view.wait_until(lambda: view.is_draining or not has_others(), _REFUSING_S)
     for connection in connections():
         connection.client.end_long_polls()
     await stay(_REFUSING_S)

@@ -1,0 +1,244 @@
+"""The kinds of topic, and all that the broker does differently for them.
+
+Other modules do not test for a kind. They call its members, or look up their own part by its `sequencer`.
+"""
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from enum import Enum, auto
+from typing import Final
+
+from aquifer_core.cluster_metadata.read_replica import is_replica_topic
+from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.zones import by_zone, serving, zone_broker, zone_leader
+from aquifer_core.config.topic import diskless_mode, is_coordinated
+from aquifer_core.journal.logs import LogKey, log_key
+from aquifer_core.leader_epoch import LeaderEpochEntry
+
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.cluster.zones import client_rack
+from aquifer_broker.log.base import Log
+from aquifer_broker.protocol.client import Route
+from aquifer_broker.protocol.dispatch import Call
+
+_MIN_INSYNC_REPLICAS: Final = "min.insync.replicas"
+# Covers the requests in flight, which keep their order. A client that refreshes only on a timer is then served again.
+_REFUSAL_S: Final = 1.0
+
+Placement = Callable[[PartitionInfo], PartitionInfo]
+"""Maps a partition's state to the leader and replicas that a client is shown."""
+
+
+class Sequencer(Enum):
+    """What orders a partition's batches, transaction markers and deletions of records."""
+
+    LEADER = auto()
+    BATCH_COORDINATOR = auto()
+
+
+class TopicKind:
+    """A classic topic, tiered or not, which works as in Kafka. The other kinds override what differs.
+
+    Attributes:
+        is_diskless: New records go to WAL files, so any broker accepts them.
+        is_replicated: Its logs are on the disks of an ISR. Otherwise a broker opens them on demand, in
+            memory, and they may lag until `HostedPartitions.catch_up` is called.
+    """
+
+    sequencer = Sequencer.LEADER
+    is_diskless = False
+    is_replicated = True
+
+    # Who orders writes.
+
+    def marker_broker(self, info: PartitionInfo, node_id: int) -> int:
+        """The broker that takes a transaction's marker from its coordinator, `node_id`."""
+        return info.leader
+
+    def journal_key(self, topic: TopicInfo, partition: int) -> LogKey | None:
+        """The log in the batch coordinator's journal that gets a partition's markers, if there is one."""
+        return None
+
+    def producer_broker(
+        self, view: ClusterView, call: Call, topic: TopicInfo, info: PartitionInfo
+    ) -> int:
+        """The broker that a refusal of Produce names (KIP-951). With NO_LEADER the producer asks for metadata."""
+        return NO_LEADER
+
+    def has_moved(
+        self, view: ClusterView, call: Call, topic: TopicInfo, info: PartitionInfo, node_id: int
+    ) -> bool:
+        """Whether to refuse a diskless batch because Metadata now sends its producer elsewhere."""
+        return False
+
+    # What clients see as replicas.
+
+    def placement(
+        self, view: ClusterView, topic: TopicInfo, listener: str = "", client_id: str | None = None
+    ) -> Placement:
+        """How a client sees the topic's partitions. Without a listener, zones are ignored."""
+        return lambda info: info
+
+    def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
+        """The configs that are reported with other values than they have, to agree with `placement`."""
+        return {}
+
+    # How it is hosted and read.
+
+    def adopted_start(self, log: Log, recorded_start: int) -> int:
+        """How far a log may follow the log start that is recorded in the remote log metadata."""
+        return recorded_start
+
+    def audited_lineage(self, log: Log) -> tuple[LeaderEpochEntry, ...]:
+        """The leader epochs against which the audit checks a log's remote segments."""
+        return tuple(log.leader_epochs.entries)
+
+
+class _LeaderBased(TopicKind):
+    """A diskless topic whose leader orders placeholders and replicates them."""
+
+    is_diskless = True
+
+    def placement(
+        self, view: ClusterView, topic: TopicInfo, listener: str = "", client_id: str | None = None
+    ) -> Placement:
+        """An in-sync replica in the client's zone stands in for a leader that is available."""
+        if (rack := client_rack(view, client_id)) is None:
+            return super().placement(view, topic)
+        nearby = by_zone(serving(view.brokers.values(), coordinated=False), listener).get(rack, ())
+
+        def place(info: PartitionInfo) -> PartitionInfo:
+            leader = view.brokers.get(info.leader)
+            if leader is None or not leader.alive or leader.endpoint(listener) is None:
+                return info
+            return replace(info, leader=zone_leader(info, nearby))
+
+        return place
+
+
+class _Coordinated(TopicKind):
+    """A diskless topic that the batch coordinator orders. Any broker can serve it.
+
+    The leader in the metadata is only the partition's home, which tiers it and serves share groups.
+    """
+
+    sequencer = Sequencer.BATCH_COORDINATOR
+    is_diskless = True
+    is_replicated = False
+
+    def marker_broker(self, info: PartitionInfo, node_id: int) -> int:
+        return node_id
+
+    def journal_key(self, topic: TopicInfo, partition: int) -> LogKey | None:
+        return log_key(topic.topic_id, partition) if topic.partition(partition) else None
+
+    def producer_broker(
+        self, view: ClusterView, call: Call, topic: TopicInfo, info: PartitionInfo
+    ) -> int:
+        if (rack := client_rack(view, call.request.client_id)) is None:
+            return info.leader
+        return zone_broker(topic.name, info, tail_brokers(view, call.client.listener).get(rack, ()))
+
+    def has_moved(
+        self, view: ClusterView, call: Call, topic: TopicInfo, info: PartitionInfo, node_id: int
+    ) -> bool:
+        """This broker could take the batch, but then the producer would not notice a new broker for minutes."""
+        routes, key = call.client.routes, (topic.topic_id.raw, info.partition)
+        route = routes.get(key)
+        if route is None or route.leader_epoch != info.leader_epoch:
+            is_here = self.producer_broker(view, call, topic, info) in (node_id, NO_LEADER)
+            has_left = route is not None and route.is_here and not is_here
+            until_s = time.monotonic() + _REFUSAL_S if has_left else 0.0
+            route = routes[key] = Route(info.leader_epoch, is_here, until_s)
+        return route.refused_until_s > 0 and time.monotonic() < route.refused_until_s
+
+    def placement(
+        self, view: ClusterView, topic: TopicInfo, listener: str = "", client_id: str | None = None
+    ) -> Placement:
+        """The leader is a broker in the client's zone, or else the home.
+
+        Metadata does not carry `client.rack`, and consumers follow a preferred read replica only if
+        it is listed. So a client without a zone gets every zone's broker as a replica.
+        """
+        zones = tail_brokers(view, listener)
+        nearby = zones.get(client_rack(view, client_id) or "")
+        spare = _shown_insync_brokers(view, topic.configs)
+
+        def place(info: PartitionInfo) -> PartitionInfo:
+            if info.leader == NO_LEADER or (not zones and len(spare) <= 1):
+                return info
+            if nearby:
+                leader = zone_broker(topic.name, info, nearby)
+                info, listed = replace(info, leader=leader, offline_replicas=()), [leader]
+            else:
+                others = (zone_broker(topic.name, info, brokers) for brokers in zones.values())
+                listed = [*dict.fromkeys((info.leader, *sorted(others)))]
+            replicas = (*dict.fromkeys((*listed, *spare)),)[: max(len(listed), len(spare))]
+            return replace(info, replicas=replicas, isr=replicas)
+
+        return place
+
+    def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
+        return {_MIN_INSYNC_REPLICAS: str(max(1, len(_shown_insync_brokers(view, configs))))}
+
+    def adopted_start(self, log: Log, recorded_start: int) -> int:
+        """The log start comes from the journal alone, where the manager raises it."""
+        return min(recorded_start, log.log_start_offset)
+
+    def audited_lineage(self, log: Log) -> tuple[LeaderEpochEntry, ...]:
+        return ()
+
+
+class _ReadReplica(TopicKind):
+    """A topic of a read replica, whose home serves another cluster's tiered records and takes no writes."""
+
+    is_replicated = False
+
+
+_CLASSIC: Final = TopicKind()
+_LEADER_BASED: Final = _LeaderBased()
+_COORDINATED: Final = _Coordinated()
+_READ_REPLICA: Final = _ReadReplica()
+
+
+def kind_of(configs: Mapping[str, str]) -> TopicKind:
+    """The kind of a topic with these stored configs.
+
+    A topic that is being converted is leader-based until the conversion ends, or classic if it is compacted.
+    """
+    if is_coordinated(configs):
+        return _COORDINATED
+    if is_replica_topic(configs):
+        return _READ_REPLICA
+    return _CLASSIC if diskless_mode(configs) is None else _LEADER_BASED
+
+
+def kind_of_log(log: Log) -> TopicKind:
+    """The kind by a log's own config, which follows the cluster view with a delay.
+
+    The log of a read replica has the config of a classic topic.
+    """
+    if log.config.is_coordinated:
+        return _COORDINATED
+    return _LEADER_BASED if log.config.diskless_enable else _CLASSIC
+
+
+def has_coordinated_topics(view: ClusterView) -> bool:
+    """Whether the cluster has a coordinated topic."""
+    return any(is_coordinated(topic.configs) for topic in view.topics.values())
+
+
+def tail_brokers(view: ClusterView, listener: str) -> dict[str, tuple[int, ...]]:
+    """The brokers of each zone that can serve coordinated partitions through a listener."""
+    return by_zone(serving(view.brokers.values(), coordinated=True), listener)
+
+
+def _shown_insync_brokers(view: ClusterView, configs: Mapping[str, str]) -> list[int]:
+    """As many serving brokers as the topic's own `min.insync.replicas` asks for, or else one.
+
+    The setting has no effect. But some tools expect to read it back, and others compare it with the replicas.
+    """
+    text = configs.get(_MIN_INSYNC_REPLICAS, "").strip()
+    ids = sorted(broker.broker_id for broker in serving(view.brokers.values(), coordinated=True))
+    return ids[: max(1, int(text)) if text.isdecimal() else 1]
