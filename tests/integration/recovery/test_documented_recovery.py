@@ -151,7 +151,7 @@ async def test_without_a_manifest_nothing_expires_until_confirmed(cluster):
     assert all(row["past_retention"] == row["add"] > 0 for row in rebuilt["partitions"])
     await cluster.start(1)
     assert (await cluster.snapshot()).cluster_id == cluster_id
-    await cluster.nodes[1].services.logs.run_retention()
+    await cluster.nodes[1].services.logs._maintenance.run_retention()
     request = manager_pb2.RunTaskRequest(
         topic_id_partition=tip_to_pb(log_of(cluster, "orders").topic_id_partition),
         type=manager_pb2.TASK_TYPE_EXPIRATION,

@@ -9,7 +9,7 @@ from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, N
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
-from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, definition_of
@@ -28,7 +28,7 @@ from aquifer_broker.config.read_replica import with_read_replica_settings
 from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
-from aquifer_broker.config.settings import fields_from
+from aquifer_broker.config.settings import fields_from, missing_setting
 from aquifer_broker.config.stateless import STATELESS, check_stateless, log_dirs
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
@@ -117,14 +117,10 @@ class BrokerConfig:
         if values[STATELESS]:
             values["node.id"] = -1
         if values["node.id"] is None:
-            raise InvalidConfigurationError(
-                "node.id is missing: set an id that is unique in the cluster",
-                metadata={"key": "node.id", "value": ""},
-            )
+            raise missing_setting("node.id", "set an id that is unique in the cluster")
         if not values["aquifer.metadata.endpoints"]:
-            raise InvalidConfigurationError(
-                "aquifer.metadata.endpoints is missing: set it to the host:port of the metadata service",
-                metadata={"key": "aquifer.metadata.endpoints", "value": ""},
+            raise missing_setting(
+                "aquifer.metadata.endpoints", "set it to the host:port of the metadata service"
             )
         _check_groups(values)
         check_group_configs({}, values)
@@ -287,8 +283,7 @@ def _check_remote(values: Mapping[str, Any]) -> None:
             f"the manager cannot connect to that address; also set {advertised} to one that it can reach",
         )
     if not values["aquifer.manager.endpoints"]:
-        raise InvalidConfigurationError(
-            "aquifer.manager.endpoints is missing: remote.log.storage.enable=true requires the"
-            " host:port of the manager",
-            metadata={"key": "aquifer.manager.endpoints", "value": ""},
+        raise missing_setting(
+            "aquifer.manager.endpoints",
+            "remote.log.storage.enable=true requires the host:port of the manager",
         )

@@ -18,7 +18,7 @@ from aquifer_broker.config.oauth_keys import (
     LOGIN_KEYS,
     OAUTH_DEFINITIONS,
 )
-from aquifer_broker.config.settings import fields_from
+from aquifer_broker.config.settings import fields_from, missing_setting
 
 _LOGIN_KEY: Final = re.compile(rf"(listener\.name\.[a-z0-9_.-]+?\.)?({LOGIN_KEYS})")
 
@@ -116,6 +116,4 @@ def _is_usable(url: str) -> bool:
 
 
 def _missing(key: str, remedy: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(
-        f"{key} is missing: OAUTHBEARER needs it; {remedy}", metadata={"key": key, "value": ""}
-    )
+    return missing_setting(key, f"OAUTHBEARER needs it; {remedy}")

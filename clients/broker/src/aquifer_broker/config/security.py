@@ -155,13 +155,10 @@ def _check_supported(
     unknown: set[str],
 ) -> None:
     """Refuses security settings that the broker would ignore. TLS and SASL keys matter only if some listener uses that layer."""
-    layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")} - {
-        "plaintext"
-    }
-    controllers = tuple(
-        f"listener.name.{controller_listener.lower()}."
-        for controller_listener in values["controller.listener.names"]
-    )
+    layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")}
+    layers.discard("plaintext")
+    controller_names = values["controller.listener.names"]
+    controllers = tuple(f"listener.name.{name.lower()}." for name in controller_names)
     for key, value in properties.items():
         lowered = key.lower()
         if not value or lowered.startswith(controllers) or _HARMLESS.search(key):

@@ -7,6 +7,15 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Annotated, Any, get_origin, get_type_hints
 
+from aquifer_core.errors import InvalidConfigurationError
+
+
+def missing_setting(key: str, remedy: str) -> InvalidConfigurationError:
+    """The error for a required key that is not set."""
+    return InvalidConfigurationError(
+        f"{key} is missing: {remedy}", metadata={"key": key, "value": ""}
+    )
+
 
 @cache
 def keys_of(settings: type) -> dict[str, str]:

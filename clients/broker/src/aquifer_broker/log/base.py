@@ -59,7 +59,6 @@ class Log(ABC):
 
     @property
     def config(self) -> LogConfig:
-        """The effective configuration."""
         return self._state.config
 
     @property
@@ -99,7 +98,6 @@ class Log(ABC):
 
     @property
     def tiering_enabled(self) -> bool:
-        """Whether the topic is tiered."""
         return self._state.config.tiered
 
     @property

@@ -170,7 +170,6 @@ class LogManager:
         return tuple(log for key, log in self._logs.items() if self._dirs.dir_of(key).guard.online)
 
     def tails(self) -> Collection[Tail]:
-        """The tails of all coordinated partitions on this broker."""
         return tuple(self._tails.values())
 
     async def open_log(
@@ -339,10 +338,6 @@ class LogManager:
     def seconds_since_success(self) -> dict[str, float]:
         """Age of the last success of each maintenance loop."""
         return self._maintenance.seconds_since_success()
-
-    async def run_retention(self) -> int:
-        """Runs one retention pass over every log now, and returns the number of deleted segments."""
-        return await self._maintenance.run_retention()
 
     async def write_checkpoints(self) -> None:
         """Writes the checkpoint files of every log dir now."""

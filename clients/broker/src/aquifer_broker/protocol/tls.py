@@ -43,12 +43,16 @@ class ListenerTls:
         Raises:
             InvalidConfigurationError: a key is missing, or a file is missing or cannot be used.
         """
-        keystore = Path(_needed(_KEYSTORE, value(_KEYSTORE)))
+        if not value(_KEYSTORE):
+            raise _missing(_KEYSTORE, "an SSL listener", "its key and certificates")
+        keystore = Path(value(_KEYSTORE))
         enabled = value("ssl.enabled.protocols") or _VERSIONS
         self._versions = [version for name, version in _VERSIONS.items() if name in enabled]
         self._checks_host_name = value("ssl.endpoint.identification.algorithm") != ""
         self._verify_mode = _MODES[value(_CLIENT_AUTH) or "none"]
-        truststore = _truststore(value(_TRUSTSTORE), self._verify_mode)
+        truststore = Path(value(_TRUSTSTORE)) if value(_TRUSTSTORE) else None
+        if truststore is None and self._verify_mode is not ssl.CERT_NONE:
+            raise _missing(_TRUSTSTORE, _CLIENT_AUTH, "the CAs of the client certificates")
         key = Path(value(KEY_LOCATION) or keystore)
         self._keystore = keystore
         try:
@@ -129,22 +133,8 @@ class _ReloadingContext(ssl.SSLContext):
         return self._newest_context().wrap_bio(*args, **kwargs)
 
 
-def _needed(key: str, location: str | None) -> str:
-    if not location:
-        raise InvalidConfigurationError(
-            f"{key} is missing: an SSL listener needs a PEM, PKCS12 or JKS file with its key and certificates",
-            metadata={"key": key, "value": ""},
-        )
-    return location
-
-
-def _truststore(location: str | None, mode: ssl.VerifyMode) -> Path | None:
-    if location:
-        return Path(location)
-    if mode is not ssl.CERT_NONE:
-        raise InvalidConfigurationError(
-            f"{_TRUSTSTORE} is missing: {_CLIENT_AUTH} requires a PEM, PKCS12 or JKS file with the CAs of the"
-            " client certificates",
-            metadata={"key": _TRUSTSTORE, "value": ""},
-        )
-    return None
+def _missing(key: str, user: str, content: str) -> InvalidConfigurationError:
+    return InvalidConfigurationError(
+        f"{key} is missing: {user} needs a PEM, PKCS12 or JKS file with {content}",
+        metadata={"key": key, "value": ""},
+    )

@@ -46,10 +46,8 @@ class SaslExchange:
 
     def _plain(self, text: str) -> bytes | None:
         acting_as, self.user, password = text.split("\0")
-        self.is_complete = self._users.has_password(self.user, password) and acting_as in (
-            "",
-            self.user,
-        )
+        has_password = self._users.has_password(self.user, password)
+        self.is_complete = has_password and acting_as in ("", self.user)
         return b"" if self.is_complete else None
 
     def _scram_step(self, text: str) -> str:

@@ -73,11 +73,8 @@ class _Range:
     def matches(self, other: "_Range") -> bool:
         if self.complete or other.complete:
             return self.complete and other.complete
-        return (self.deliveries, self.holder, self.deadline_ms) == (
-            other.deliveries,
-            other.holder,
-            other.deadline_ms,
-        )
+        same_lock = (self.holder, self.deadline_ms) == (other.holder, other.deadline_ms)
+        return same_lock and self.deliveries == other.deliveries
 
 
 class DeliveryWindow:

@@ -30,7 +30,7 @@ async def test_log_deleted_during_a_pass_is_not_an_error(tmp_path):
         log = await logs.open_log(TopicIdPartition(TOPIC_ID, "t", 0))
         await log.retire()
         with capture_logs() as lines:
-            assert await logs.run_retention() == 0
+            assert await logs._maintenance.run_retention() == 0
     assert not [line for line in lines if line["log_level"] != "debug"]
 
 
@@ -39,5 +39,5 @@ async def test_retention_pass_keeps_the_state_of_a_producer_with_old_timestamps(
         log = await logs.open_log(TopicIdPartition(TOPIC_ID, "t", 0), LogConfig(retention_ms=-1))
         batch = client_batch(producer_id=1, epoch=0, sequence=0)
         await log.append(batch, leader_epoch=0)
-        await logs.run_retention()
+        await logs._maintenance.run_retention()
         assert (await log.append(batch, leader_epoch=0)).duplicate

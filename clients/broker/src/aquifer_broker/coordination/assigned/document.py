@@ -84,11 +84,9 @@ def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:
     if "packed" in values:
         values = json.loads(unpack_text(values["packed"]))
     group = HeartbeatGroup(GroupType(values["type"]), now_ms)
-    group.epoch, group.assignor, group.inputs = (
-        values["epoch"],
-        values["assignor"],
-        values["inputs"],
-    )
+    group.epoch = values["epoch"]
+    group.assignor = values["assignor"]
+    group.inputs = values["inputs"]
     group.empty_since_ms = values.get("empty_since_ms")
     for stored in values["members"]:
         group.add(Member(**{name: _decode(stored[name]) for name in _FIELDS if name in stored}))

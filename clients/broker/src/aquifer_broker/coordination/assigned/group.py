@@ -437,11 +437,8 @@ class HeartbeatGroup:
 
     def _available(self, member: Member) -> set[PartitionKey]:
         """The part of a member's target that no member holds."""
-        return {
-            partition
-            for partition in member.target - member.assigned
-            if partition not in self._held
-        }
+        wanted = member.target - member.assigned
+        return {partition for partition in wanted if partition not in self._held}
 
 
 def _stable_id(member: Member) -> str:

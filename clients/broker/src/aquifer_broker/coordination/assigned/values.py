@@ -6,18 +6,7 @@ from enum import StrEnum
 from typing import Final
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
-from aquifer_broker.coordination.limits import GroupError
-
-__all__ = [
-    "JOIN_EPOCH",
-    "LEAVE_EPOCH",
-    "STATIC_LEAVE_EPOCH",
-    "GroupError",
-    "GroupType",
-    "Heartbeat",
-    "Member",
-    "MembershipSettings",
-]
+from aquifer_broker.coordination.limits import GroupError as GroupError  # noqa: PLC0414
 
 JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1

@@ -387,9 +387,8 @@ class GroupCoordinator:
             timer.cancel()
         deadline_ms = group.next_tick_ms()
         if deadline_ms is not None:
-            deadline_ms += (
-                len(group.members) + len(group.members.pending)
-            ) // _MEMBERS_PER_PAUSE_MS
+            member_count = len(group.members) + len(group.members.pending)
+            deadline_ms += member_count // _MEMBERS_PER_PAUSE_MS
             self._timers[group.group_id] = asyncio.get_running_loop().call_at(
                 deadline_ms / 1000, self._tick, group
             )

@@ -7,7 +7,6 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.control_records import EndTxnMarker, marker_of
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of, is_placeholder
-from aquifer_core.producers.entry import BatchMetadata
 
 from aquifer_broker.log.append.plan import AppendPlan, plan_leader_append, plan_replica_append
 from aquifer_broker.log.append.roll import roll_log
@@ -101,7 +100,14 @@ def _admit(
         return earlier
     for batch, marker in zip(batches, markers, strict=True):
         if (duplicate := state.producers.check(batch, origin, marker)) is not None:
-            return _duplicate_info(state, duplicate)
+            return AppendInfo(
+                first_offset=duplicate.first_offset,
+                last_offset=duplicate.last_offset,
+                log_append_time_ms=duplicate.timestamp_ms,
+                log_start_offset=state.log_start_offset,
+                size_bytes=0,
+                duplicate=True,
+            )
     if stored is not None:
         check_above_floor(state, stored)
     return None
@@ -192,14 +198,3 @@ def _summarize(
     epoch = batch.partition_leader_epoch if plan.leader_epoch is None else plan.leader_epoch
     is_stamped = plan.log_append_time_ms >= 0 or bool(batch.attributes & TIMESTAMP_TYPE_MASK)
     summary.add_placeholder(appended, stored, epoch, is_stamped=is_stamped)
-
-
-def _duplicate_info(state: LogState, duplicate: BatchMetadata) -> AppendInfo:
-    return AppendInfo(
-        first_offset=duplicate.first_offset,
-        last_offset=duplicate.last_offset,
-        log_append_time_ms=duplicate.timestamp_ms,
-        log_start_offset=state.log_start_offset,
-        size_bytes=0,
-        duplicate=True,
-    )

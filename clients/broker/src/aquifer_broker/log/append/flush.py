@@ -1,4 +1,4 @@
-"""Flushes logs to disk in worker threads."""
+"""Flushes logs to disk in worker threads. The functions raise `OSError` if the disk fails."""
 
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -16,11 +16,7 @@ from aquifer_broker.log.values import SYNCED_EPOCH_NAME
 
 
 async def flush_log(state: LogState, offset: int) -> None:
-    """Makes everything below an offset durable, indexes included, then moves the recovery point there.
-
-    Raises:
-        OSError: The disk failed.
-    """
+    """Makes everything below an offset durable, indexes included, then moves the recovery point there."""
     async with state.flushing:
         await _save_leader_epochs(state)
         segments = _unflushed(state, offset)
@@ -54,11 +50,7 @@ def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
 
 
 async def save_leader_epochs(state: LogState) -> None:
-    """Writes the leader epoch checkpoint if it is not up to date.
-
-    Raises:
-        OSError: The disk failed.
-    """
+    """Writes the leader epoch checkpoint if it is not up to date."""
     async with state.flushing:
         await _save_leader_epochs(state)
 

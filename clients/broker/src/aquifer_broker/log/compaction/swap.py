@@ -66,12 +66,7 @@ async def swap_segments(
             resources.cleaner.schedule(
                 old[0].mark_deleted(), state.config.file_delete_delay_ms, old[0].release
             )
-            for file in (
-                staged.log_file,
-                staged.offset_index_file,
-                staged.time_index_file,
-                staged.transaction_index,
-            ):
+            for file in staged.parts():
                 file.path = state.directory / file.path.name
                 if (swap / file.path.name).exists():
                     (swap / file.path.name).rename(file.path)

@@ -55,7 +55,7 @@ _OFFSETS: Final[Mapping[str, Callable[[CheckpointedLog], int]]] = {
 
 
 class DirCheckpoints:
-    """The checkpointed offsets of a dir's logs. `take` and `forget` update memory; `save` writes the files.
+    """The checkpointed offsets of a dir's logs. `take` and `forget` update memory; `save` writes the files. Methods that block raise `OSError` if the disk fails.
 
     The files have no topic ids. A deleted log's entry must be removed (`save_forgotten`) before a
     log of the same name is created, or after a crash the new log would get the old one's start
@@ -72,11 +72,7 @@ class DirCheckpoints:
         self._saving = threading.Lock()
 
     def read(self) -> bool:
-        """Loads the files; returns whether all of them could be read. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Loads the files; returns whether all of them could be read. Blocks."""
         unread = [name for name in _OFFSETS if not self._read(name)]
         return not unread
 
@@ -109,11 +105,7 @@ class DirCheckpoints:
                 self._offsets[name][key] = offset(log)
 
     def save(self) -> None:
-        """Replaces the files one by one, each with the latest state. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Replaces the files one by one, each with the latest state. Blocks."""
         with self._saving:
             forgotten = set(self._forgotten)
             for name, offsets in self._offsets.items():
@@ -121,11 +113,7 @@ class DirCheckpoints:
             self._forgotten -= forgotten
 
     def save_forgotten(self, key: _Key) -> None:
-        """Replaces the files if they may still name an earlier partition of this name. Blocks.
-
-        Raises:
-            OSError: The disk failed.
-        """
+        """Replaces the files if they may still name an earlier partition of this name. Blocks."""
         if key in self._forgotten:
             self.save()
 

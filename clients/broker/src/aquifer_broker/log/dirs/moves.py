@@ -58,7 +58,6 @@ class LogMoves:
         self._moves: dict[tuple[str, int], _Move] = {}
 
     def future_logs(self) -> list[FutureLog]:
-        """Every move in progress."""
         return [
             FutureLog(log=move.log, log_dir=move.target.path, lag_bytes=move.copy.lag_bytes)
             for move in self._moves.values()

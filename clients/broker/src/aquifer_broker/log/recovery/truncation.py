@@ -84,12 +84,8 @@ def _fsync_tail(directory: Path, descriptor: int) -> None:
 
 
 async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
-    snapshots = [
-        snapshot_offset
-        for snapshot_offset in snapshot_offsets(state.directory)
-        if snapshot_offset <= offset
-    ]
-    segments = state.segments.from_offset(snapshots[-1] if snapshots else 0)
+    usable = (taken_at for taken_at in snapshot_offsets(state.directory) if taken_at <= offset)
+    segments = state.segments.from_offset(max(usable, default=0))
     with ExitStack() as pins:
         for segment in segments:
             pins.enter_context(segment.log_file.pinned())

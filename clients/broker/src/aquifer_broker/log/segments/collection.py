@@ -37,7 +37,6 @@ class LogSegments:
 
     @property
     def first(self) -> LogSegment:
-        """The oldest segment."""
         return self._segments[0]
 
     @property

@@ -113,7 +113,6 @@ class LogSegment:
 
     @property
     def last_modified_ms(self) -> int:
-        """Modification time of the log file."""
         return os.stat(self.log_file.path).st_mtime_ns // 1_000_000
 
     @property
@@ -311,14 +310,13 @@ class LogSegment:
         self.first_timestamp_ms = None
         self._bytes_since_index_entry = 0
 
+    def parts(self) -> list[LogFile | IndexFile | TransactionIndexFile]:
+        """The `.log` file, then the indexes."""
+        return [self.log_file, self.offset_index_file, self.time_index_file, self.transaction_index]
+
     def files(self) -> list[Path]:
-        """Every file that may exist."""
-        return [
-            self.log_file.path,
-            self.offset_index_file.path,
-            self.time_index_file.path,
-            self.transaction_index.path,
-        ]
+        """The path of every file that may exist."""
+        return [part.path for part in self.parts()]
 
     def save_indexes(self) -> None:
         """Writes index entries that are only in memory, without fsync."""
@@ -334,12 +332,7 @@ class LogSegment:
         """Renames the files to `.deleted`; open readers continue. Returns the new paths."""
         self.save_indexes()
         moved = []
-        for owner in (
-            self.log_file,
-            self.offset_index_file,
-            self.time_index_file,
-            self.transaction_index,
-        ):
+        for owner in self.parts():
             new = owner.path.with_name(owner.path.name + DELETED_SUFFIX)
             if owner.path.exists():
                 owner.path.rename(new)
