@@ -63,7 +63,7 @@ class AddressOverrides:
 
 
 def _addresses(host: str, flags: int) -> set[str]:
-    """Spelt as `accept` reports them. IPv4 clients never arrive on an IPv6 socket."""
+    """A host's addresses, spelt as `accept` reports them. IPv4 clients never arrive on an IPv6 socket."""
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=flags)
     texts = (str(info[4][0]) for info in found)
     return {text.removeprefix("::ffff:") if "." in text else text for text in texts}

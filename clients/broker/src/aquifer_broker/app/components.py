@@ -49,7 +49,7 @@ async def start_components(
     plugins: Plugins | None,
     incarnation: str,
 ) -> Components:
-    """`starting` stops them in the opposite order. `plugins` is None without remote storage."""
+    """Starts the components, which `starting` stops in the opposite order. `plugins` is None without remote storage."""
     enter = starting.enter_async_context
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
     coordinators = parts.coordinators(base, peers, parts.coordinated_markers(starting, base))

@@ -18,7 +18,7 @@ _IDS_PER_CALL: Final = 5_000
 
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:
-    """Implements `AskFates`. A service that predates the trash keeps no topic."""
+    """Implements `AskFates`. A service of 0.4.0 or earlier has no trash, and keeps no topic."""
     stub, texts = TrashServiceStub(channel), list(map(str, topic_ids))
     kept: set[KafkaUuid] = set()
     gone: set[KafkaUuid] = set()

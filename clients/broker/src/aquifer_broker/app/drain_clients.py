@@ -22,7 +22,7 @@ async def send_clients_away(
     is_stateless: bool,
     has_homes: Callable[[], bool],
 ) -> None:
-    """Returns early if no other broker runs, or `skip_grace` is set.
+    """Drains the clients of a stateless broker, or of a cluster with homes. It returns early if no other broker runs, or `skip_grace` is set.
 
     Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet ones refresh their metadata when a connection
     ends, and this broker may be the only one that they know. So a broker whose address may never
@@ -33,7 +33,7 @@ async def send_clients_away(
         return [connection for server in servers for connection in server.client_connections()]
 
     def has_others() -> bool:
-        return any(broker.broker_id != node_id for broker in view.live_brokers())
+        return bool(view.live_brokers(but=node_id))
 
     async def stay(seconds: float) -> None:
         for _ in range(round(seconds / _STEP_S)):

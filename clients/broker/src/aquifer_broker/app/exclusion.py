@@ -24,9 +24,9 @@ _METADATA_VERSION: Final = 7
 
 
 class Exclusion:
-    """`loop`, entered by the owner, decides.
+    """Decides when this broker refuses clients. The owner enters `loop`.
 
-    Such a broker would go on naming itself as a home, while its WAL files get too old to commit. It
+    A broker that is cut off would go on naming itself as the home of coordinated partitions, if `has_homes`, while its WAL files get too old to commit. It
     cannot learn where clients should go, so it closes their connections. While the service is down for
     all, no lease expires, and the other brokers still list this one.
 
@@ -67,9 +67,7 @@ class Exclusion:
                     connection.drain()
 
     async def _is_unlisted(self) -> bool:
-        others = [
-            broker for broker in self._view.live_brokers() if broker.broker_id != self._node_id
-        ]
+        others = self._view.live_brokers(but=self._node_id)
         for broker in random.sample(others, min(len(others), _WITNESSES)):
             with suppress(UnavailableError, TimeoutError):
                 async with asyncio.timeout(_ANSWER_S):

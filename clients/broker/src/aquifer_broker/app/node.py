@@ -92,7 +92,7 @@ class BrokerNode:
         metadata: ClusterMetadata | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """`metadata` None: the service at `aquifer.metadata.endpoints`. `clock` None: the system's."""
+        """Without `metadata` it uses the service at `aquifer.metadata.endpoints`, and without `clock` the system's."""
         self.config = config
         self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())
@@ -222,7 +222,7 @@ class BrokerNode:
         election_loops = () if components.read_replica else parts.election_loops(base)
         for loop in (*election_loops, services.producer_ids.loop):
             await enter(loop)
-        await self._step_aside_when_unfit(starting, components, lease)
+        await self._start_fitness_checks(starting, components, lease)
         await self._await_registration(starting, lease, components)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
@@ -259,7 +259,7 @@ class BrokerNode:
         dirs = await on_disk(scratch.enter_context, scratch_dirs(self.config.log_dirs))
         self.config = self.config.started_as(await acquire_id(metadata.allocate_broker_id), dirs)
 
-    async def _step_aside_when_unfit(
+    async def _start_fitness_checks(
         self, starting: AsyncExitStack, components: Components, lease: BrokerLease
     ) -> None:
         if components.withdrawal is not None:
@@ -327,7 +327,7 @@ class BrokerNode:
         self.stopping.set()
 
     def _stop_on_failure_of(self, logs: LogManager) -> None:
-        """A log dir stays offline until a restart, which costs a stateless broker nothing."""
+        """Stops the broker when a log dir fails. The dir stays offline until a restart, which costs a stateless broker nothing."""
         loop = asyncio.get_running_loop()
 
         def from_any_thread(path: Path) -> None:

@@ -74,7 +74,7 @@ class Coordinators:
 async def start_declarations(
     starting: AsyncExitStack, channel: Channel | None, config: BrokerConfig
 ) -> DeclareStarts:
-    """How this broker tells the audit of the records that it deletes."""
+    """Starts the loop that tells the audit of the records that this broker deletes."""
     if channel is None:
         return declare_nothing
     directory = None if config.is_stateless else config.log_dirs[0]
@@ -158,7 +158,7 @@ def peer_network(
 
 
 def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> CoordinatedMarkers | None:
-    """Any broker may coordinate a transaction with coordinated partitions, even one without remote storage."""
+    """Builds the sender of coordinated partitions' markers. Any broker may coordinate a transaction with coordinated partitions, even one without remote storage."""
     if (channel := base.metadata_channel) is None:
         return None
     connections = starting.push_async_exit(AsyncExitStack())

@@ -36,7 +36,7 @@ from aquifer_broker.tiering.reads.assembly import RemoteReading
 
 @dataclass(frozen=True, slots=True)
 class ReadReplica:
-    """The running parts."""
+    """The running parts of a read replica's broker."""
 
     source_cluster_id: str
     remote_log: RemoteLog
@@ -45,7 +45,7 @@ class ReadReplica:
     broker_log_address: str
 
     async def follow_topics(self, running: AsyncExitStack) -> None:
-        """Call once the broker is registered. It has the source's topics on return, unless the source is unavailable."""
+        """Starts following the source's topics, once the broker is registered. It has the source's topics on return, unless the source is unavailable."""
         with suppress(AquiferError):  # the loop reports it
             await self.topics.follow()
         await running.enter_async_context(self.topics.loop)
@@ -55,7 +55,7 @@ class ReadReplica:
 async def start_read_replica(
     running: AsyncExitStack, base: Foundation, plugins: Plugins, dynamic: DynamicConfig
 ) -> ReadReplica:
-    """Waits for the source only at the replica's first start; `running` stops everything.
+    """Starts the parts. It waits for the source only at the replica's first start; `running` stops everything.
 
     Raises:
         InvalidConfigurationError: The source is unknown, or the replica's metadata service is another cluster's.
@@ -114,7 +114,7 @@ async def start_read_replica(
 
 
 async def _bind(config: BrokerConfig, source: SourceClient, own: ReadReplicaClient) -> str:
-    """Returns the source's cluster id."""
+    """Binds the read replica's metadata service to the source, and returns the source's cluster id."""
     wanted = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
     if (bound := await own.source()) and wanted in ("", bound):
         return bound

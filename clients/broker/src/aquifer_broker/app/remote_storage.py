@@ -125,7 +125,7 @@ class RemoteStorage:
 
 
 def _log_dirs(base: Foundation) -> Dependency:
-    """Copies of coordinated partitions need one that works."""
+    """The dependency of coordinated partitions on one working log dir."""
 
     def have_failed() -> bool:
         has_dir = any(online for *_, online in base.logs.log_dir_states())
@@ -141,7 +141,7 @@ def _log_dirs(base: Foundation) -> Dependency:
 async def _connect_coordinator(
     running: AsyncExitStack, base: Foundation
 ) -> tuple[CoordinatorClient, PatientStore]:
-    """With the store of the coordinated topics' WAL files."""
+    """Connects to the batch coordinator, and to the store of the coordinated topics' WAL files."""
     config, cluster_id = base.config, base.view.cluster_id or ""
     journal = GrpcJournalStore(await _connect_metadata(running, base))
     client = CoordinatorClient(ONLY_SHARD, journal, client_settings(config.values))
@@ -156,7 +156,7 @@ async def _connect_coordinator(
 
 
 async def _connect_hand_overs(running: AsyncExitStack, base: Foundation) -> HandOverClient:
-    """To the storage service that has the WAL files, in any zone."""
+    """Connects to the storage service that has the WAL files, in any zone."""
     cluster_id = base.view.cluster_id or ""
     zone = ",".join(base.config.read(DisklessSettings).storage_endpoints)
     properties = wal_store_properties(base.config, cluster_id)
@@ -231,19 +231,15 @@ async def _checked_metadata_topic(base: Foundation, channel: Channel) -> Metadat
     if config.is_stateless and find_metadata_topic(base.view.topics.values()) is None:
         remedy = f"the metadata topic needs a disk; start a broker that has one first, or {USE_POSTGRESQL}"
         raise refusal(STATELESS, "true", remedy)
-    properties.check_listener(
-        {
-            listener.name: config.security_protocols[listener.name]
-            for listener in config.advertised_listeners
-        }
-    )
+    names = (listener.name for listener in config.advertised_listeners)
+    properties.check_listener({name: config.security_protocols[name] for name in names})
     return keeper
 
 
 async def _append_placeholder(
     appender: VerifyingAppender, partition: Replica, commit: CommitRequest
 ) -> AppendInfo:
-    """A diskless batch passes the same checks at its leader as a classic one."""
+    """Appends a diskless batch's placeholder at its leader, with the same checks as a classic batch."""
     return await appender.append(
         partition,
         commit.placeholder,

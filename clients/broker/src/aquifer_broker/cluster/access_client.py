@@ -69,7 +69,7 @@ class GrpcAccessStore:
         await call_unary(self._stub.AlterAccessControl, request, deadline_s=_DEADLINE_S)
 
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
-        """A metadata service that predates quotas reports no change."""
+        """A metadata service before 0.3.0 has no quotas, and counts as unchanged."""
         request = pb.SyncClientQuotasRequest(cached_version=cached_version)
         quotas: dict[QuotaKey, float] = {}
         part = None

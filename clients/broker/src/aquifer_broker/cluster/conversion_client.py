@@ -36,14 +36,13 @@ class Progress:
 
 
 class ConversionClient:
-    """Reports for one broker."""
+    """Reports the progress of conversions for one broker. Its calls are idempotent."""
 
     def __init__(self, channel: Channel, broker_id: int) -> None:
         self._stub = ConversionServiceStub(channel)
         self._broker_id = broker_id
 
     async def report(self, reports: Sequence[Progress]) -> None:
-        """Idempotent."""
         for start in range(0, len(reports), _REPORTS_PER_CALL):
             parts = self._parts(reports[start : start + _REPORTS_PER_CALL])
             await call_upload(self._stub.ReportConversions, parts, deadline_s=_DEADLINE_S)
@@ -57,14 +56,13 @@ class ConversionClient:
 
 
 class HandOverClient:
-    """Stores the hand-overs of one cluster."""
+    """Stores the hand-overs of one cluster: the bounds at which converted logs pass to the journal. Idempotent."""
 
     def __init__(self, storage: Channel, cluster_id: str) -> None:
         self._stub = ClusterManifestServiceStub(storage)
         self._cluster_id = cluster_id
 
     async def put(self, hand_over: HandOver) -> None:
-        """Idempotent."""
         request = PutHandOverRequest(
             cluster_id=self._cluster_id, version=hand_over.version, data=hand_over.encode()
         )

@@ -21,7 +21,7 @@ _KINDS: Final = {LagKind.CONSUMER: pb.LAG_KIND_CONSUMER, LagKind.SHARE: pb.LAG_K
 
 
 class GrpcGroupLag:
-    """Asks the metadata service for lag. One that is too old reports none."""
+    """Asks the metadata service for lag. One before 0.3.0 reports none."""
 
     def __init__(self, channel: Channel) -> None:
         self._stub: GroupLagServiceAsyncStub = GroupLagServiceStub(channel)

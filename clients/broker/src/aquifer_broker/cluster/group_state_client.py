@@ -27,7 +27,7 @@ _DEADLINE_S: Final = 5.0
 
 
 class GrpcGroupStateStore:
-    """Implements GroupStateStore. An older metadata service has no groups, so classic groups keep working."""
+    """Implements GroupStateStore. A metadata service of 0.1.0 counts as having no groups, so classic groups keep working."""
 
     def __init__(self, channel: Channel) -> None:
         self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
@@ -58,7 +58,6 @@ class GrpcGroupStateStore:
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
     ) -> None:
-        """Replaces or deletes a group."""
         request = pb.PutGroupStateRequest(
             group_id=group_id,
             version=group.version,
@@ -76,7 +75,6 @@ class GrpcGroupStateStore:
             raise
 
     async def shares(self, group_id: str) -> list[ShareState]:
-        """Lists a group's share state."""
         states = await read_pages(
             self._stub.ListShareStates,
             lambda last: pb.ListShareStatesRequest(
@@ -103,7 +101,6 @@ class GrpcGroupStateStore:
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
     ) -> ShareState:
-        """Becomes the only writer of a share partition."""
         request = pb.ClaimShareStateRequest(
             group_id=group_id,
             topic_id=str(topic_id),
@@ -117,7 +114,6 @@ class GrpcGroupStateStore:
     async def write_share(
         self, group_id: str, state: ShareState, token: int, sequence: int
     ) -> None:
-        """Stores share state under a claim."""
         request = pb.WriteShareStateRequest(
             group_id=group_id, state=share_state_to_pb(state), token=token, sequence=sequence
         )

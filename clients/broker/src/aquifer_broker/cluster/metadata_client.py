@@ -96,7 +96,6 @@ class GrpcClusterMetadata:
         return answer.broker_id
 
     async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
-        """Reserves the id; the claim's length in ms, or None if the service has no claims."""
         request = pb.ClaimBrokerIdRequest(
             broker_id=broker_id, incarnation=incarnation, lock_id=lock_id
         )
@@ -127,7 +126,6 @@ class GrpcClusterMetadata:
         )
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> int:
-        """Renews the lease; its length in ms."""
         answer = await call_unary(
             self._stub.Heartbeat,
             pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=broker_epoch),
@@ -143,7 +141,6 @@ class GrpcClusterMetadata:
         )
 
     async def remove_broker(self, broker_id: int) -> None:
-        """Deletes the registration of a stopped broker without replicas."""
         await call_unary(
             self._stub.RemoveBroker,
             pb.RemoveBrokerRequest(broker_id=broker_id),
@@ -170,7 +167,7 @@ class GrpcClusterMetadata:
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Results in request order. Not retried, because it is not idempotent."""
+        """The call is not retried, because it is not idempotent."""
         await self._channel.until_connected()
         answer = await call_unary(
             self._stub.CreateTopics,
@@ -185,7 +182,6 @@ class GrpcClusterMetadata:
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
     ) -> list[TopicResult]:
-        """Outcomes: names first, then ids."""
         await self._channel.until_connected()
         answer = await call_unary(
             self._stub.DeleteTopics,
@@ -198,7 +194,6 @@ class GrpcClusterMetadata:
     async def create_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Outcomes in the order given."""
         await self._channel.until_connected()
         answer = await call_unary(
             self._stub.CreatePartitions,
@@ -230,7 +225,6 @@ class GrpcClusterMetadata:
         )
 
     async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
-        """Applies ISR changes in one transaction; results in the order given. Idempotent."""
         response = await call_unary(
             self._stub.AlterPartitions,
             pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes)),
@@ -241,7 +235,6 @@ class GrpcClusterMetadata:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """Reports the state of this broker's replicas. Idempotent."""
         await call_unary(
             self._stub.ReportReplicas,
             pb.ReportReplicasRequest(
@@ -255,7 +248,6 @@ class GrpcClusterMetadata:
     async def elect_leaders(
         self, partitions: Sequence[tuple[str, int]], *, unclean: bool
     ) -> list[PartitionResult]:
-        """Holds preferred or unclean elections; results in the order given."""
         response = await call_unary(
             self._stub.ElectLeaders,
             pb.ElectLeadersRequest(
@@ -268,7 +260,6 @@ class GrpcClusterMetadata:
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
     ) -> list[PartitionResult]:
-        """Starts reassignments, or cancels those with an empty target; results in the order given."""
         response = await call_unary(
             self._stub.ReassignPartitions,
             pb.ReassignPartitionsRequest(
@@ -311,7 +302,6 @@ class GrpcClusterMetadata:
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[GroupOffset]:
-        """Existing offsets; None selects all of the group's."""
         named = _partitions(partitions)
         found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
         return [group_offset_from_pb(offset) for offset in found]
@@ -327,7 +317,6 @@ class GrpcClusterMetadata:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes the given offsets, or the whole group for None. Idempotent."""
         for page in pages(_partitions(partitions)):
             request = pb.DeleteOffsetsRequest(
                 group_id=group_id, partitions=page, coordinator=coordination_to_pb(coordination)

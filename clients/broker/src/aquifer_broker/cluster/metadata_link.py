@@ -26,7 +26,7 @@ logger = structlog.get_logger(__name__)
 _ROUND_S: Final = 60.0
 _SILENCE_S: Final = 15.0
 _UNREGISTER_S: Final = 2.0
-# So that its shorter lease outlasts as long a stall of the service.
+# A stateless broker renews often, so that its shorter lease outlasts as long a stall of the service.
 _STATELESS_RENEWAL_S: Final = 1.0
 
 
@@ -131,13 +131,13 @@ class BrokerLease:
         return self
 
     def is_overdue(self) -> bool:
-        """Whether it has not been renewed for its whole length."""
+        """Whether the lease has not been renewed for its whole length."""
         if self._loop is None or self._lease is None:
             return False
         return self._loop.seconds_since_success() > self._lease.lease_ms / 1000
 
     def set_withdrawn(self, is_withdrawn: bool) -> None:
-        """Changes the registration, which keeps its epoch."""
+        """Announces that this broker has withdrawn from diskless topics, or returned. The registration keeps its epoch."""
         features = tuple(
             feature for feature in self._broker.features if feature != WITHDRAWN_FEATURE
         )

@@ -70,17 +70,14 @@ class OffsetStore(Protocol):
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> None:
         """Stores offsets atomically."""
-        ...
 
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[GroupOffset]:
-        """Existing offsets; None selects all of the group's."""
-        ...
+        """Reads the offsets that exist. With `partitions` None, it reads all of the group's."""
 
     async def has_offsets(self, group_id: str) -> bool:
         """Whether the group has any offset."""
-        ...
 
     async def delete_offsets(
         self,
@@ -89,17 +86,14 @@ class OffsetStore(Protocol):
         coordination: Coordination,
     ) -> None:
         """Deletes the given offsets, or the whole group for None or an empty list. Idempotent."""
-        ...
 
     async def due_offsets(self, expiry_time_ms: int, retention_ms: int) -> list[DueOffsets]:
-        """What `expire_offsets` could change, for all groups."""
-        ...
+        """Lists the offsets of all groups that `expire_offsets` could change."""
 
     async def expire_offsets(
         self, group_id: str, expiry: OffsetExpiry, coordination: Coordination
     ) -> int:
         """Applies `expiry` and drops offsets of deleted topics; returns how many were deleted. Idempotent."""
-        ...
 
     async def list_groups(self) -> list[str]: ...
 
@@ -110,33 +104,28 @@ class ClusterMetadata(OffsetStore, Protocol):
     @property
     def transactions(self) -> TransactionLog:
         """The state of the transaction coordinators."""
-        ...
 
     @property
     def access(self) -> AccessStore:
         """ACLs and SCRAM credentials."""
-        ...
 
     @property
     def group_states(self) -> GroupStateStore:
         """The state of consumer and share groups."""
-        ...
 
     async def allocate_broker_id(self) -> int:
-        """An id for a stateless broker, which no other process has or gets.
+        """Allocates an id for a stateless broker, which no other process has or gets.
 
         Raises:
-            InvalidConfigurationError: The service is too old.
+            InvalidConfigurationError: The service is older than 0.3.0.
         """
-        ...
 
     async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
-        """Reserves the id for a starting process and returns for how many ms; None if the service is too old. Idempotent.
+        """Reserves the id for a starting process and returns for how many ms; None if the service is older than 0.3.0. Idempotent.
 
         Raises:
             PreconditionError: A process with other locks has the id (STALE_BROKER_EPOCH).
         """
-        ...
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         """Registers this incarnation; idempotent.
@@ -144,7 +133,6 @@ class ClusterMetadata(OffsetStore, Protocol):
         Raises:
             PreconditionError: (STALE_BROKER_EPOCH) another live incarnation has this id.
         """
-        ...
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> int:
         """Renews the lease; its length in ms.
@@ -153,49 +141,41 @@ class ClusterMetadata(OffsetStore, Protocol):
             RemoteResourceNotFoundError: the lease has expired; register again.
             PreconditionError: another incarnation has registered.
         """
-        ...
 
     async def unregister_broker(self, broker_id: int, broker_epoch: int) -> None:
         """Ends the lease, and with it the registration of a stateless broker. Idempotent."""
-        ...
 
     async def remove_broker(self, broker_id: int) -> None:
         """Deletes the registration of a stopped broker without replicas."""
-        ...
 
     def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
     ) -> AsyncIterator[ClusterUpdate]:
-        """Snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails.
+        """Streams the cluster's changes: a snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails.
 
         `on_part` is called as a large change arrives, before it is complete.
         """
-        ...
 
     async def creation_defaults(self) -> dict[str, int]:
         """The cluster's `num.partitions` and `default.replication.factor`.
 
-        They are missing while the service or a broker is of a release that does not report them.
+        They are missing while the service or a broker is older than 0.4.0.
         """
-        ...
 
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Outcomes in the order given."""
-        ...
+        """Creates topics, and returns their results in the order given."""
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
     ) -> list[TopicResult]:
-        """Outcomes: names first, then ids."""
-        ...
+        """Deletes topics, and returns the results for the names and then those for the ids."""
 
     async def create_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """Outcomes in the order given."""
-        ...
+        """Adds partitions, and returns the topics' results in the order given."""
 
     async def alter_configs(
         self,
@@ -211,34 +191,28 @@ class ClusterMetadata(OffsetStore, Protocol):
             RemoteResourceNotFoundError: no such topic.
             InvalidConfigurationError: a key or value is invalid.
         """
-        ...
 
     async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
         """Applies ISR changes in one transaction; results in the order given. Idempotent."""
-        ...
 
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
         """Reports the state of this broker's replicas. Idempotent."""
-        ...
 
     async def elect_leaders(
         self, partitions: Sequence[tuple[str, int]], *, unclean: bool
     ) -> list[PartitionResult]:
         """Holds preferred or unclean elections; results in the order given."""
-        ...
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
     ) -> list[PartitionResult]:
         """Starts reassignments, or cancels those with an empty target; results in the order given."""
-        ...
 
     async def summarize_lag(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
         """Up to `limit` lags by group and topic, in those of the partitions that the broker leads."""
-        ...
 
     async def allocate_producer_ids(self, broker_id: int, count: int) -> ProducerIdBlock: ...

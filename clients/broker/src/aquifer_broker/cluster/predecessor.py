@@ -19,7 +19,7 @@ _CONNECT_S: Final = 1.0
 async def end_predecessors(
     own: BrokerInfo, view: ClusterView, metadata: ClusterMetadata, *, peer_listener: str
 ) -> None:
-    """Call before registering, so that clients never see two brokers at one address.
+    """Unregisters such brokers. Call it before registering, so that clients never see two brokers at one address.
 
     If that fails, the lease expires. If the other broker is running after all, it registers again.
     """

@@ -61,12 +61,12 @@ class Rejoining:
         self._is_complete = not awaited
 
     def _is_missing_from(self, info: PartitionInfo) -> bool:
-        """A replica that a reassignment is adding replaces none until it is in sync."""
+        """Whether this broker is a replica outside the ISR. One that a reassignment is adding does not count yet."""
         node_id = self._node_id
         return node_id in info.replicas and node_id not in (*info.isr, *info.adding_replicas)
 
     def _can_join(self, info: PartitionInfo) -> bool:
-        """False if that takes an absent broker, a new disk, or the store, which a recovering leader may await."""
+        """Whether it can join the ISR now: without an absent broker, a new disk, or the store, which a recovering leader may await."""
         if self._node_id in info.offline_replicas or info.leader_recovering:
             return False
         if info.leader != NO_LEADER:

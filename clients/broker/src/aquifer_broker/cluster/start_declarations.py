@@ -79,10 +79,11 @@ class StartDeclarations:
 
 
 def _append(path: Path, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
-    """Each line begins with its line break, so that a torn one spoils no other."""
+    """Appends declarations to the file. Each line begins with its line break, so that a torn one spoils no other."""
     try:
         with path.open("a") as file:
-            file.writelines(f"\n{x.topic_id} {x.topic} {x.partition} {at}" for x, at in starts)
+            for tip, offset in starts:
+                file.write(f"\n{tip.topic_id} {tip.topic} {tip.partition} {offset}")
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
@@ -90,7 +91,7 @@ def _append(path: Path, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
 
 
 def _read(path: Path) -> dict[TopicIdPartition, int]:
-    """What cannot be read costs only a false finding of the audit."""
+    """Reads the saved declarations. What cannot be read costs only a false finding of the audit."""
     starts: dict[TopicIdPartition, int] = {}
     with suppress(OSError):
         for line in path.read_text(errors="replace").splitlines():

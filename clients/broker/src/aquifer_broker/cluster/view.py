@@ -26,10 +26,10 @@ class ClusterChange:
     """
 
     version: int
-    topics: tuple[TopicInfo, ...]
-    deleted_topics: tuple[TopicInfo, ...]
-    brokers_changed: bool
-    configs_changed: bool
+    topics: tuple[TopicInfo, ...] = ()
+    deleted_topics: tuple[TopicInfo, ...] = ()
+    brokers_changed: bool = False
+    configs_changed: bool = False
     missed_broker: bool = False
     defaults_changed: bool = False
 
@@ -40,7 +40,7 @@ class ClusterView:
     It may be stale: during a metadata outage the broker serves from its last known state.
 
     Attributes:
-        broker_epoch: Of this process's registration. It is -1 until the view contains it, and
+        broker_epoch: The epoch of this process's registration. It is -1 until the view contains it, and
             until then the roles in the view are those of the previous process.
         is_replaced: Whether another process has registered with this one's id since it did.
         is_draining: Whether this process has withdrawn or left, and others serve diskless topics instead.
@@ -75,12 +75,10 @@ class ClusterView:
     def topics(self) -> Mapping[str, TopicInfo]:
         return self._topics
 
-    def live_brokers(self) -> list[BrokerInfo]:
-        """Brokers with a live lease, by id."""
-        return sorted(
-            (broker for broker in self._brokers.values() if broker.alive),
-            key=lambda broker: broker.broker_id,
-        )
+    def live_brokers(self, *, but: int | None = None) -> list[BrokerInfo]:
+        """The brokers with a live lease in the order of their ids, without the broker `but`."""
+        ids = sorted(self._brokers.keys() - {but})
+        return [broker for key in ids if (broker := self._brokers[key]).alive]
 
     def partitions(self) -> Iterable[tuple[TopicInfo, PartitionInfo]]:
         """Every partition with its topic."""
@@ -135,7 +133,7 @@ class ClusterView:
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
         if not update.is_snapshot and update.version <= self.version:
-            return self._nothing(self.version)
+            return ClusterChange(version=self.version)
         changed, deleted = self._apply_topics(update)
         missed_broker = 0 < self.version < update.removed_broker_epoch
         brokers_changed = self._apply_brokers(update) or missed_broker
@@ -215,13 +213,3 @@ class ClusterView:
         changed = configs != self._broker_configs
         self._broker_configs = configs
         return changed
-
-    @staticmethod
-    def _nothing(version: int) -> ClusterChange:
-        return ClusterChange(
-            version=version,
-            topics=(),
-            deleted_topics=(),
-            brokers_changed=False,
-            configs_changed=False,
-        )

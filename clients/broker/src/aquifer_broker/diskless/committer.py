@@ -68,7 +68,7 @@ class Committer(Protocol):
     """Whether the sequencer adds a batch's partition to its transaction (KIP-890). If not, the uploader must."""
 
     def refusal(self) -> CommitResult | None:
-        """The result of a new batch while nothing can be committed, so that it is not uploaded in vain."""
+        """Returns the error for new batches while nothing can be committed, so that they are not uploaded in vain."""
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         """Commits each batch at most once, after its predecessor, and calls back later."""

@@ -46,7 +46,7 @@ from aquifer_broker.replication.replica import Replica
 logger = structlog.get_logger(__name__)
 
 _CACHE_DIRECTORY: Final = "diskless.cache"
-# A broker of an earlier release may have left its copies of coordinated partitions there.
+# A broker of 0.3.0 may have left its files of coordinated partitions there.
 _COPIES_DIRECTORY: Final = "diskless.copies"
 _INTERVAL_S: Final = 1.0
 _DRAIN_S: Final = 2.0
@@ -168,15 +168,10 @@ class DisklessComponents:
             writer.give_up(cause)
 
     async def reports(self, partitions: Sequence[TopicIdPartition]) -> list[WalReport]:
-        """Reports for the WAL File Manager, leaving out partitions that cannot report here and now."""
-        found = (
-            self._partitions.leader_by_id(partition.topic_id, partition.partition)
-            for partition in partitions
-        )
+        """Tells the WAL File Manager which files partitions need. Those that cannot report here and now are left out."""
+        found = (self._partitions.leader_by_id(tip.topic_id, tip.partition) for tip in partitions)
         led = [leader for leader in found if isinstance(leader, Replica)]
-        await self._refresh(
-            replica.log for replica in led if reports.has_unrecorded_deletion(replica.log)
-        )
+        await self._refresh(filter(reports.has_unrecorded_deletion, (leader.log for leader in led)))
         made = []
         for partition in led:
             try:

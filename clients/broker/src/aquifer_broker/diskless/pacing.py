@@ -18,7 +18,7 @@ _AFTER_STALL_S: Final = 30.0
 
 
 class ProducerPacing:
-    """One connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
+    """The pacing of one connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
 
     Attributes:
         ends_s: The end of the last pause.
@@ -57,7 +57,7 @@ class ProducerPacing:
         return pause_s
 
     def note_request(self, now_s: float, interval_s: float, *, is_full: bool) -> None:
-        """A client that ignores its pauses is asked ever more rarely. More records may follow a full request."""
+        """Learns from a request's arrival. A client that ignores its pauses is asked ever more rarely. More records may follow a full request."""
         if now_s >= self.ends_s - _EARLY_S:
             if self._is_draining:
                 self._is_draining = is_full
@@ -68,6 +68,6 @@ class ProducerPacing:
             self.rest(now_s + self._rest_s)
 
     def rest(self, until_s: float) -> None:
-        """Begins no pause before then, nor afterwards until the window is full again."""
+        """Suspends pacing: no pause begins before `until_s`, nor afterwards until the window is full again."""
         self._rests_until_s = max(self._rests_until_s, until_s)
         self._stalled_s = -inf

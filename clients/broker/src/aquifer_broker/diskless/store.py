@@ -58,10 +58,10 @@ class ZonePreferringStore:
 
 
 class PatientStore:
-    """Waits out a short outage, such as a restart of the storage service, and knows of trouble.
+    """Retries through a short outage, such as a restart of the storage service, and tracks failed and slow calls.
 
     Attributes:
-        direct: Makes one attempt, and is not watched.
+        direct: The store without retries or tracking.
     """
 
     def __init__(self, store: WalStore) -> None:
@@ -76,7 +76,7 @@ class PatientStore:
         return self._failing_since_s < inf or time.monotonic() - oldest_s > _SLOW_S
 
     def note_success(self) -> None:
-        """Call when `direct` has worked."""
+        """Ends the record of a failure, as after a call of `direct` that has worked."""
         self._failing_since_s = inf
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:

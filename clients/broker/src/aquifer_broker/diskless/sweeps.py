@@ -7,7 +7,7 @@ _MAX_SKIPPED: Final = 10
 
 
 class Sweeps:
-    """For a loop that runs every second."""
+    """Skips runs of a loop that wakes every second: the more partitions, the more runs."""
 
     __slots__ = ("_skipped",)
 

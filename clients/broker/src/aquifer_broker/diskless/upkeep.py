@@ -26,7 +26,7 @@ _GOLDEN_RATIO: Final = 0.618034
 
 
 class SegmentUpkeep:
-    """For all logs of a broker."""
+    """Maintains the diskless segments of all logs of a broker."""
 
     def __init__(self, segment_ms: int, view: ClusterView, cache: WalCache, clock: Clock) -> None:
         self._segment_ms = segment_ms
@@ -35,7 +35,7 @@ class SegmentUpkeep:
         self._clock = clock
 
     async def run(self, logs: Sequence[Log]) -> int:
-        """Returns the oldest WAL epoch that the logs refer to."""
+        """Maintains the logs, and returns the oldest WAL epoch that they refer to."""
         oldest_epoch, rolled_batches = LONG_MAX, 0
         for start in range(0, len(logs), _LOGS_PER_TURN):
             now_ms = self._clock.now_ms()
@@ -54,7 +54,7 @@ class SegmentUpkeep:
         return oldest_epoch
 
     async def _maintain(self, log: Log, now_ms: int) -> None:
-        """Drops released segments unless their records are cached."""
+        """Rolls an old active segment, and drops released segments unless their records are cached."""
         diskless, active_offset = log.diskless, log.active_base_offset
         diskless.raise_floor(self._view.wal_floor)
         limit_ms = self._segment_ms if active_offset else _first_limit_ms(log, self._segment_ms)
@@ -72,11 +72,11 @@ class SegmentUpkeep:
             await log.apply_local_retention()
 
     def _is_cached(self, segment: WalBatches) -> bool:
-        """The cache evicts the oldest bytes first. A read that misses later ones turns to remote storage."""
+        """Whether the segment's first batch, which is evicted first, is cached. A read that misses later ones turns to remote storage."""
         first = next(segment.stored(range(len(segment.files))), None)
         return first is not None and self._cache.has(*first[1][:3])
 
 
 def _first_limit_ms(log: Log, limit_ms: int) -> int:
-    """Up to half less. A topic's partitions would otherwise always roll, and be tiered, in the same second."""
+    """Shortens the age limit of a partition's first segment by up to half. A topic's partitions would otherwise always roll, and be tiered, in the same second."""
     return limit_ms - int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * limit_ms / 2)

@@ -110,12 +110,12 @@ class _Backlog:
 
 
 class _Window:
-    """One connection. Times are the event loop's.
+    """The requests in flight on one connection. Times are the event loop's.
 
     Attributes:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
         has_true_times: Fresh batches have had different timestamps, so those are times of sending.
-        refuted_s: When an early upload last showed that the backlog of its sizes was none.
+        refuted_s: When an early upload last disproved a backlog that was inferred from request sizes.
     """
 
     def __init__(self, client_id: str) -> None:
@@ -155,7 +155,7 @@ class _Window:
         self.in_flight_bytes -= self.in_flight.popleft().size_bytes
 
     def leaves_records_behind(self, now_s: float) -> bool:
-        """Judges a window that has just become full."""
+        """Whether the producer seems to have more records than its window, which has just become full, could take."""
         if any(request.is_fresh for request in self.in_flight):
             self._ended_full = False
             return self._lagging is not None and now_s - self._lagging_s < _EVIDENCE_S
@@ -173,7 +173,7 @@ class _Window:
         return self._ended_full or ended_full
 
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
-        """Also notes a partition that lags while others do not, until a batch of it is recent again."""
+        """Summarizes a request. It also notes a partition that lags while others do not, until a batch of it is recent again."""
         total_bytes, is_fresh, has_large, lagging = 0, False, False, None
         for partition, size_bytes, base_ms, max_ms, _ in batches:
             age_ms = now_ms - max_ms
@@ -195,7 +195,7 @@ class _Window:
 
 
 class ProducerWindows:
-    """Has the WAL writers upload early for such producers, and reports those that stay behind."""
+    """Has the WAL writers upload early for producers that fall behind, and reports those that stay behind."""
 
     def __init__(
         self, settings: DisklessSettings, writers: Sequence[WalWriter], clock: Clock
@@ -296,9 +296,9 @@ class ProducerWindows:
     def _flush_early(
         self, writer: WalWriter, client: Client, window: _Window, backlog: _Backlog
     ) -> float:
-        """A file gets a whole window, which is cheapest.
+        """Asks for an early upload once the open file has a whole window, which is cheapest. Returns the cap's delay.
 
-        If that does not end the backlog, it gets half, so that one is uploaded while the other is
+        If that does not end the backlog, a file gets half a window, so that one is uploaded while the other is
         received or committed. The cap must allow both within a round trip, or they wait for each other.
         """
         requests, in_flight = window.size, len(window.in_flight)

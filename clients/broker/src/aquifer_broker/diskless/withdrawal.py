@@ -41,7 +41,7 @@ class Dependency:
 
 
 class Withdrawal:
-    """`loop`, entered by the owner, decides.
+    """Decides when this broker withdraws and when it returns. The owner enters `loop`.
 
     A broker withdraws only if its probes fail before and after those of another broker succeed. So an
     outage of a service, and its end, move nothing.
@@ -111,15 +111,11 @@ class Withdrawal:
         return await _failure(dependency)
 
     def _others(self) -> list[BrokerInfo]:
-        live = self._view.live_brokers()
-        return [
-            broker
-            for broker in live
-            if broker.broker_id != self._node_id and not broker.is_withdrawn
-        ]
+        others = self._view.live_brokers(but=self._node_id)
+        return [broker for broker in others if not broker.is_withdrawn]
 
     async def _works_elsewhere(self, name: str) -> bool:
-        """Brokers of earlier releases refuse the request."""
+        """Whether another broker's probe succeeds. Brokers before 0.4.0 refuse the request."""
         others = self._others()
         for broker in random.sample(others, min(len(others), _WITNESSES)):
             with suppress(AquiferError, TimeoutError):

@@ -74,14 +74,14 @@ class WriteRequest:
     _done: asyncio.Future[None] | None = field(default=None, init=False)
 
     def seal(self) -> asyncio.Future[None]:
-        """Call once, after the last batch. The future is done when all have a result, and must not be cancelled."""
+        """Ends the request, once, after its last batch. The future is done when all have a result, and must not be cancelled."""
         self._done, self.is_arriving = asyncio.get_running_loop().create_future(), False
         if not self._open:
             self._done.set_result(None)
         return self._done
 
     def track(self, write: "Write", on_deadline: Callable[[Sequence["Write"]], None]) -> None:
-        """For the writer: a batch is buffered."""
+        """Notes that the writer has buffered a batch, and starts the request's timer."""
         if not self._open:
             self._timer = asyncio.get_running_loop().call_at(
                 self.deadline_s, lambda: on_deadline(tuple(self._open))
@@ -89,7 +89,7 @@ class WriteRequest:
         self._open[write] = None
 
     def untrack(self, write: "Write") -> None:
-        """For the writer: a batch has its result."""
+        """Notes that a batch has its result, and completes the request after the last."""
         del self._open[write]
         if not self._open and self._timer is not None:
             self._timer.cancel()
@@ -100,7 +100,7 @@ class WriteRequest:
 
 @dataclass(slots=True, eq=False)
 class _File:
-    """Times are the event loop's. `batches` is emptied by the upload."""
+    """A WAL file, from its first batch to its last result. Times are the event loop's. `batches` is emptied by the upload."""
 
     opened_s: float
     batches: list[tuple["Write", bytes]] = field(default_factory=list)
@@ -113,7 +113,7 @@ class _File:
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """A batch on its way. `result` is set by the request's deadline; the other fields are the writer's."""
+    """A batch between the buffer and its result. `result` is set by the request's deadline; the other fields are the writer's."""
 
     partition: TopicIdPartition
     key: _StreamKey
@@ -127,11 +127,11 @@ class Write:
 
     @property
     def sequence(self) -> int:
-        """Of its first record; -1 unless the producer is idempotent."""
+        """The sequence number of its first record; -1 unless the producer is idempotent."""
         return self.header[Field.BASE_SEQUENCE] if self.header[Field.PRODUCER_ID] >= 0 else -1
 
     def future(self) -> asyncio.Future[CommitResult]:
-        """The result, for those who cannot wait for the whole request. It must not be cancelled."""
+        """A future of the result, for callers that cannot wait for the whole request. It must not be cancelled."""
         if self.waiter is None:
             self.waiter = asyncio.get_running_loop().create_future()
             if self.result is not None:
@@ -140,10 +140,10 @@ class Write:
 
 
 class WalWriter:
-    """Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection.
+    """Buffers, uploads and commits batches. Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection.
 
     Attributes:
-        round_trip_s: From the closing of the latest acknowledged file until its last result.
+        round_trip_s: The time from the closing of the latest acknowledged file until its last result.
     """
 
     def __init__(
@@ -174,7 +174,7 @@ class WalWriter:
         # A restored database can repeat both epochs of a file id.
         self._sequences = itertools.count(secrets.randbits(62))
         self._streams: dict[_StreamKey, dict[Write, None]] = {}
-        # The lowest sequence that an idempotent producer has to retry. It is slow, so it is skipped while it has none.
+        # The lowest sequence that an idempotent producer has to retry. The cache is slow, so `_has_failed` skips it while it is empty.
         self._failed: TTLCache[_StreamKey, int] = TTLCache(
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
         )
@@ -249,7 +249,7 @@ class WalWriter:
     async def drain(
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
     ) -> bool:
-        """Waits for the diskless batches that precede a classic one; False if one failed."""
+        """Waits for the batches that precede one which does not go through this writer. Returns False if one failed."""
         stream = (
             self._streams.get(_key(partition, batch.header, connection)) if self._streams else None
         )
@@ -289,7 +289,7 @@ class WalWriter:
         self._due_s, self._timer = due_s, self._loop.call_at(due_s, self._close_due_file)
 
     def _close_due_file(self, arriving: Iterable[WriteRequest] | None = None) -> None:
-        """While uploads are backlogged, a small file would only cost another request, so it stays open.
+        """Closes the open file, unless uploads are backlogged: a small file would then only cost another request.
 
         It also waits briefly for the rest of the requests that it has begun, which would else need the next file too.
         """
@@ -360,7 +360,7 @@ class WalWriter:
         self._on_stored(file_id, sections)
 
     def _by_partition(self, file: _File) -> list[list[tuple[Write, bytes]]]:
-        """Partitions of one leader are adjacent in a file, so that it reads them with one request."""
+        """Groups a file's batches by partition. Partitions of one leader are adjacent, so that it reads them with one request."""
         groups: dict[tuple[int, bytes, int], list[tuple[Write, bytes]]] = {}
         leaders = Leaders(self._view)
         for entry in file.batches:

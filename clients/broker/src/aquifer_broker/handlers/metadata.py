@@ -14,7 +14,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import (
     ADVERTISED_MIN_VERSIONS,
@@ -134,7 +134,7 @@ class MetadataHandler:
     async def _create_missing(
         self, call: Call, allows: Callable[[str], bool]
     ) -> dict[str, ErrorCode]:
-        """Topics past the limit get the error that makes a client ask again."""
+        """Creates the unknown topics, and returns their errors. Topics past the limit get the error that makes a client ask again."""
         missing: list[str] = []
 
         def note(requested: Any) -> None:
@@ -172,11 +172,8 @@ class MetadataHandler:
         return _topic(topic, await call.pace.map(describe, topic.partitions))
 
 
-class DescribeTopicPartitionsHandler:
+class DescribeTopicPartitionsHandler(ApiHandler):
     """Serves DescribeTopicPartitions v0 (KIP-966)."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Describes one page of partitions, ordered by topic name and partition."""
@@ -226,11 +223,8 @@ class DescribeTopicPartitionsHandler:
         return _topic(topic, partitions)
 
 
-class DescribeClusterHandler:
+class DescribeClusterHandler(ApiHandler):
     """Handles DescribeCluster v0 to v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers as Metadata does, and fenced ones when asked for."""
@@ -281,7 +275,7 @@ def _lists_leaders(brokers: Sequence[dict[str, Any]], topics: Sequence[dict[str,
 
 
 def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
-    """Every broker accepts admin requests, so it names itself unless it has left the cluster."""
+    """The controller's id. Every broker accepts admin requests, so it names itself unless it has left the cluster."""
     own = services.config.node_id
     return own if own in listed or not listed else listed[0]
 

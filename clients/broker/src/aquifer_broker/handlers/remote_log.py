@@ -47,20 +47,15 @@ class RemoteLog(Protocol):
             OffsetOutOfRangeError, RemoteResourceNotFoundError: the records do not exist or were
                 deleted.
         """
-        ...
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
         """Whether reads have stalled for so long that a timed-out read should return an error."""
-        ...
 
     async def offset_for_timestamp(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
         """First remote record at or after a time, below the local log; None: look locally."""
-        ...
 
     async def max_timestamps(self, log: Log) -> Sequence[int]:
         """The largest timestamp of each remote segment below the local log, in descending order."""
-        ...
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""
-        ...

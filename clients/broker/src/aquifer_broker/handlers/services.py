@@ -101,3 +101,10 @@ class BrokerServices:
         if isinstance(key, str):
             return self.view.topic(key)
         return None if key is None else self.view.topic_by_id(KafkaUuid(key.bytes))
+
+
+class ApiHandler:
+    """The base of the handlers that need nothing but the services."""
+
+    def __init__(self, services: BrokerServices) -> None:
+        self._services = services

@@ -87,7 +87,7 @@ def _if_any_quota(limiter: Limiter, limited: NextHandler, unlimited: NextHandler
 
 
 def _usage(services: BrokerServices, limiter: Limiter, call: Call) -> Usage | None:
-    """Brokers are exempt. They prove who they are, which a replica id does not."""
+    """The usage that a request counts towards. Brokers are exempt. They prove who they are, which a replica id does not."""
     if services.sender_of(call) is not None:
         return None
     user = (call.client.principal or "").removeprefix("User:")

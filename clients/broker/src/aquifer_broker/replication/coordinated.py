@@ -10,7 +10,7 @@ from aquifer_broker.replication.selector import RackConsumer
 
 
 class CoordinatedPartition(Partition):
-    """Whatever its tail has is committed. The home leads, which means that it tiers and serves share groups.
+    """A partition whose log is a tail: the latest committed batches, in memory. The home leads, which means that it tiers and serves share groups.
 
     Attributes:
         is_ready: The tail has reached the journal's end once.
@@ -38,7 +38,7 @@ class CoordinatedPartition(Partition):
         self._become(Role.INACTIVE)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """A reader does not know where epochs without records begin."""
+        """A reader does not know where epochs without records begin, so it reports its log end for them."""
         if self.role is Role.READER and 0 <= epoch <= self.leader_epoch:
             latest = self.log.latest_epoch
             if latest is None or latest < epoch:

@@ -120,7 +120,7 @@ class Departure:
             self.intent = Intent.LEAVING
 
     def _endangered(self, staying: Collection[int]) -> list[Replica]:
-        """Leaves out partitions without a spare replica, for which no wait would help."""
+        """The partitions that would fall below their minimum ISR. It leaves out those without a spare replica, for which no wait would help."""
         return [
             replica
             for replica in self._partitions.replicas()
@@ -148,8 +148,8 @@ class Departure:
         """The intents of the live brokers that can hold replicas; None for one that does not answer."""
         others = [
             broker
-            for broker in self._view.live_brokers()
-            if broker.broker_id != self._settings.node_id and not broker.is_stateless
+            for broker in self._view.live_brokers(but=self._settings.node_id)
+            if not broker.is_stateless
         ]
         intents = await asyncio.gather(*map(self._ask, others))
         return {broker.broker_id: intent for broker, intent in zip(others, intents, strict=True)}

@@ -41,7 +41,7 @@ _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
 CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
-"""Waits until copies have all that the journal had at the call; returns the partitions that do not."""
+"""Waits until tails have all that the journal had at the call; returns the partitions that do not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +51,7 @@ class LeadershipListener:
     on_hosted: Callable[[Partition], None]
     """The partition is new, has another leader, or its topic's configuration may have changed."""
     on_stopped: Callable[[TopicIdPartition, bool], None]
-    """The flag says whether the topic was deleted."""
+    """The partition has left this broker. The flag says whether the topic was deleted."""
 
 
 class HostedPartitions:
@@ -77,7 +77,7 @@ class HostedPartitions:
         submit_isr: SubmitIsr = lambda _change, _on_result: None,
         max_lag_s: float = 30.0,
     ) -> None:
-        """Initialize.
+        """Follows `view` from now on; `start` opens the logs.
 
         Args:
             remote_storage: Whether the logs in `awaited` are compared with remote storage; without, none is held back.
@@ -95,7 +95,7 @@ class HostedPartitions:
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         self._dirty: dict[str, None] = {}
-        # Copies to open although their home is elsewhere.
+        # Tails to open although their home is elsewhere.
         self._demanded: set[TopicIdPartition] = set()
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
@@ -133,15 +133,15 @@ class HostedPartitions:
         self._checked_listeners.append(listener)
 
     def hosted(self) -> Collection[Partition]:
-        """All partitions with a replica or a copy on this broker."""
+        """All partitions with a replica or a tail on this broker."""
         return tuple(self._hosted.values())
 
     def replicas(self) -> list[Replica]:
-        """Those with a log on disk."""
+        """The hosted partitions that have a log on disk."""
         return [hosted for hosted in self._hosted.values() if isinstance(hosted, Replica)]
 
     def get(self, topic: str, partition: int) -> Partition | None:
-        """A partition with a replica or a copy here."""
+        """A partition with a replica or a tail here."""
         return self._hosted.get((topic, partition))
 
     def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Replica | ErrorCode:
@@ -171,7 +171,7 @@ class HostedPartitions:
     def serving(
         self, topic: str, partition: int, expected_epoch: int = -1
     ) -> Partition | ErrorCode:
-        """As `leader`, but any copy of a coordinated partition will do as well."""
+        """As `leader`, but any tail of a coordinated partition will do as well."""
         hosted = self._hosted.get((topic, partition))
         if hosted is None or not (hosted.is_leader or hosted.role is Role.READER):
             return self._why_not(topic, partition)
@@ -188,7 +188,7 @@ class HostedPartitions:
         return self.serving(topic, partition, expected_epoch)
 
     async def catch_up(self, topics: Iterable[tuple[str, Iterable[int]]]) -> set[tuple[str, int]]:
-        """Gives the coordinated partitions among these a copy with all that was acknowledged before the call.
+        """Gives the coordinated partitions among these a tail with all that was acknowledged before the call.
 
         Returns:
             Those for which that failed.
@@ -269,7 +269,7 @@ class HostedPartitions:
         return hosted
 
     def reconsider(self, hosted: Partition) -> None:
-        """Call when a coordinated partition's copy has caught up, so that it starts to serve or to lead."""
+        """Lets a partition whose tail has caught up start to serve or to lead."""
         was_leader = hosted.is_leader
         self._start_if_ready(hosted)
         if hosted.is_leader != was_leader:
@@ -277,7 +277,7 @@ class HostedPartitions:
                 listener.on_hosted(hosted)
 
     def discard_tail(self, hosted: Partition, *, reopen: bool) -> None:
-        """Stops serving a copy at once, and deletes it. The partition's home always gets an empty one."""
+        """Stops serving a tail at once, and deletes it. The partition's home always gets an empty one."""
         tip = hosted.topic_id_partition
         if self._hosted.get((tip.topic, tip.partition)) is hosted:
             self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
@@ -287,7 +287,7 @@ class HostedPartitions:
             self.loop.wake()
 
     async def write_checkpoints(self) -> None:
-        """Call after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
+        """Writes the checkpoints, as needed after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
         await self._logs.write_checkpoints()
 
     def _demand(self, topic_id_partition: TopicIdPartition) -> None:
@@ -364,7 +364,7 @@ class HostedPartitions:
             hosted.start()
 
     def _may_act(self, info: PartitionInfo) -> bool:
-        """Until the view has this process's registration, its roles are those of the previous process, whose log may be lost."""
+        """Whether this process may take its role. Until the view has its registration, the roles are those of the previous process, whose log may be lost."""
         if self._view.is_replaced:
             return False
         is_registered = self._view.broker_epoch >= 0
@@ -372,7 +372,7 @@ class HostedPartitions:
         return self._node_id in info.replicas and (is_registered or is_first)
 
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """A follower gets what its log lacks through its leader instead."""
+        """Whether a log must be compared with remote storage first. A follower gets what it lacks from its leader instead."""
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
         is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
         may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
@@ -485,7 +485,7 @@ class HostedPartitions:
     async def _host(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
-        """Returns whether the partition now leads or follows."""
+        """Opens a replica's log and gives it its role. Returns whether the partition now leads or follows."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if isinstance(hosted := self._hosted.get(key), Replica):
             log = hosted.log
@@ -501,7 +501,7 @@ class HostedPartitions:
             return False
         hosted = self._hosted.get(key)
         if hosted is not None and hosted.is_leader:
-            # Metadata replicas of an older release do not pass on that a leader is recovering.
+            # Metadata replicas before 0.3.0 do not pass on that a leader is recovering.
             log.checked_epoch = info.leader_epoch
         if self._must_await_remote(log, info):
             self.awaited.add(

@@ -101,10 +101,8 @@ class ReplicaManager:
 
     def under_min_isr_partitions(self) -> int:
         """Partitions led here that cannot commit records."""
-        return sum(
-            replica.is_leader and replica.is_under_min_isr
-            for replica in self._partitions.replicas()
-        )
+        replicas = self._partitions.replicas()
+        return sum(replica.is_leader and replica.is_under_min_isr for replica in replicas)
 
     def failed_partitions(self) -> int:
         """Followed partitions whose replication keeps failing."""
@@ -146,7 +144,7 @@ class ReplicaManager:
         return fetcher
 
     async def _write_checkpoints(self) -> None:
-        """One write serves all partitions that were truncated before it began."""
+        """Writes the checkpoints. One write serves all partitions that were truncated before it began."""
         ticket = self._checkpoints_requested = self._checkpoints_requested + 1
         async with self._checkpointing:
             if self._checkpoints_written < ticket:

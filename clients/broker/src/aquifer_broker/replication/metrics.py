@@ -9,7 +9,7 @@ from opentelemetry.metrics import Observation, get_meter
 
 
 class _Observed(Protocol):
-    """Called from the exporter's thread."""
+    """The source of a broker's gauges, which is called from the exporter's thread."""
 
     def max_lag(self) -> int: ...
 

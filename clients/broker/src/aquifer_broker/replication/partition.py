@@ -16,7 +16,7 @@ SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
 
 
 class Role(Enum):
-    """What this broker does for a partition. A READER serves consumers from its copy of a coordinated one."""
+    """What this broker does for a partition. A READER serves consumers from its tail of a coordinated one."""
 
     INACTIVE = "inactive"
     READER = "reader"

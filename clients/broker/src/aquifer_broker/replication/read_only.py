@@ -10,7 +10,7 @@ from aquifer_broker.replication.partition import Partition, PartitionContext, Ro
 
 
 class ReadOnlyPartition(CoordinatedPartition):
-    """Its leader epoch is the replica's own, while its batches and its lineage have the source's.
+    """Serves the source's tiered records. Its leader epoch is the read replica's own, while its batches and its lineage have the source's.
 
     Attributes:
         epoch_floor: It serves only in this leader epoch or a later one. Clients ignore a leader whose epoch is below one of a

@@ -149,7 +149,7 @@ class Replica(Partition):
         self.refresh()
 
     def stop(self) -> None:
-        """Also fails pending acknowledgements, whose records may be truncated next."""
+        """Gives up the role and fails pending acknowledgements, whose records may be truncated next."""
         if self.role is Role.INACTIVE:
             return
         self.role = Role.INACTIVE
@@ -296,10 +296,8 @@ class Replica(Partition):
         if version_of(info) != version_of(before):
             self._proposal = None
         is_replica = self._context.node_id in info.replicas
-        if (info.leader, info.leader_epoch) != (
-            before.leader,
-            before.leader_epoch,
-        ) or not is_replica:
+        is_new_leader = (info.leader, info.leader_epoch) != (before.leader, before.leader_epoch)
+        if is_new_leader or not is_replica:
             self.stop()
         elif self.is_leader:
             self._track_followers()
@@ -400,8 +398,7 @@ class Replica(Partition):
         if bound <= self._lowest_pending:
             return
         self._lowest_pending = bound
-        for callback in [
-            callback for callback, offset in self._pending_acks.items() if offset < bound
-        ]:
+        due = [callback for callback, offset in self._pending_acks.items() if offset < bound]
+        for callback in due:
             if self._pending_acks.pop(callback, None) is not None:
                 callback(outcome)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicationSettings:
-    """The throttled rates are dynamic."""
+    """The keys of replication. Only the throttled rates are dynamic."""
 
     node_id: Annotated[int, "node.id"]
     max_lag_ms: Annotated[int, "replica.lag.time.max.ms"]

@@ -70,7 +70,7 @@ class VerifyingAppender:
         self._added[partition, producer] = True
 
     def forget_addition(self, partition: TopicIdPartition, producer: ProducerIdentity) -> None:
-        """Call if the partition is not in the transaction after all: the last one ended without an epoch bump."""
+        """Forgets an addition when the partition is not in the transaction after all: the last one ended without an epoch bump."""
         self._added.pop((partition, producer), None)
 
     async def append(

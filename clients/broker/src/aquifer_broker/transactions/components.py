@@ -78,7 +78,7 @@ class Transactions:
 
     @property
     def has_log(self) -> bool:
-        """Whether the metadata service stores transactions. An older one drops the features of a registration."""
+        """Whether the metadata service stores transactions. One of 0.1.0 drops the features of a registration."""
         return any(
             TRANSACTIONS_FEATURE in broker.features for broker in self._view.brokers.values()
         )

@@ -52,20 +52,18 @@ class CoordinatedMarkers:
         self, request: MarkerRequest, partitions: Collection[TopicIdPartition]
     ) -> dict[TopicIdPartition, MarkerResult]:
         """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
-        keys = {
-            log_key(partition.topic_id, partition.partition): partition for partition in partitions
-        }
+        keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         try:
             kept = await self._journal().store.logs(ONLY_SHARD, keys)
         except AquiferError as error:
-            if is_unimplemented(error):  # an earlier release, which has no journal
+            if is_unimplemented(error):  # a service before 0.3.0, which has no journal
                 return {}
             logger.warning("deleted_logs_not_listed", error=str(error))
             return dict.fromkeys(partitions, MarkerResult(ErrorCode.coordinator_not_available))
         return await self.end(request, {keys[log.key]: log.key for log in kept})
 
     async def end(self, request: MarkerRequest, logs: Mapping[K, LogKey]) -> dict[K, MarkerResult]:
-        """Makes one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later."""
+        """Sends the markers, in one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later."""
         end = EndRequest(
             *request.producer, request.coordinator_epoch, request.batch_epoch, request.commit
         )

@@ -315,7 +315,7 @@ class TransactionCoordinator:
             await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
 
     async def _store_completions(self) -> None:
-        """Those that the producer's next transaction does not store first. `sweep` makes up for a failure."""
+        """Stores the completed transactions that no later write has stored. `sweep` retries failures."""
 
         async def store(key: str, state: Transaction) -> None:
             async with self._locks.hold(key):
@@ -330,7 +330,7 @@ class TransactionCoordinator:
         await gather_all(itertools.starmap(store, due.items()))
 
     async def _acquire_again(self, key: str) -> None:
-        """The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
+        """Takes an id back after a fenced write. The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
         if not self._placement.refusal(key):
             await self._acquire(key)
 

@@ -94,15 +94,13 @@ class HangingTransactions:
         self._previously_open = set(now_open)
         abandoned = await self._abandoned(suspects)
         if new := abandoned - self.found:
-            abandoned -= await self._restore_recorded(
-                {transaction: suspects[transaction] for transaction in new}
-            )
+            abandoned -= await self._restore_recorded({txn: suspects[txn] for txn in new})
         abandoned -= await self._behind(abandoned - self.found)
         abandoned.intersection_update(self._open())
         for transaction in abandoned - self.found:
             entry = suspects[transaction].log.producer(transaction.producer_id)
             if entry is not None and entry.txn_committed is not None:
-                # Only now does a copy know that the journal lacks the marker.
+                # Only now does a tail know that the journal lacks the marker.
                 await self._end(transaction, commit=entry.txn_committed)
                 abandoned.remove(transaction)
                 continue
@@ -117,7 +115,7 @@ class HangingTransactions:
     async def _abandoned(
         self, suspects: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
-        """Those that are not the unfinished transaction of any id."""
+        """The suspects that are not the unfinished transaction of any id."""
         abandoned = set(suspects)
         async for state, transaction in self._states(suspects, unfinished_only=True):
             fate = fate_of(
@@ -131,18 +129,15 @@ class HangingTransactions:
         return abandoned
 
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
-        """Those in copies that cannot catch up with their journal, which may have the marker."""
-        names = {
-            transaction: (transaction.partition.topic, transaction.partition.partition)
-            for transaction in transactions
-        }
+        """The transactions in tails that cannot catch up with their journal, which may have the marker."""
+        names = {txn: (txn.partition.topic, txn.partition.partition) for txn in transactions}
         behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
         return {transaction for transaction, name in names.items() if name in behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
-        """Ends those whose outcome a coordinator has recorded, and returns them."""
+        """Ends the transactions whose outcome a coordinator has recorded, and returns them."""
         known: set[OpenTransaction] = set()
         async for state, transaction in self._states(abandoned, unfinished_only=False):
             last = LastEnded(state.last_ended).get(transaction.partition)
@@ -155,7 +150,7 @@ class HangingTransactions:
     async def _restore(
         self, partition: Partition, transaction: OpenTransaction, last: Ended | None
     ) -> bool:
-        """Returns whether the outcome is known. The next check repeats a failed append."""
+        """Restores a lost marker, and returns whether the outcome is known. The next check repeats a failed append."""
         try:
             return await self._markers.restore(partition, transaction.producer_id, last)
         except AquiferError as error:

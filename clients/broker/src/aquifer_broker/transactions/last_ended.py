@@ -27,7 +27,7 @@ class Ended(NamedTuple):
     """A completed transaction in one partition. Every later transaction of the id begins after `position`.
 
     Attributes:
-        position: Of its first batch, or of its marker if that found no transaction open.
+        position: The position of its first batch, or of its marker if that found no transaction open.
         committed: None if `position` is the marker's.
     """
 
@@ -42,7 +42,7 @@ class LastEnded:
         self._entries = {entry[0]: entry for entry in _ENTRY.iter_unpack(data)}
 
     def get(self, partition: TopicIdPartition) -> Ended | None:
-        """None if nothing is recorded for the partition."""
+        """The last transaction that ended in a partition, if it is recorded."""
         entry = self._entries.get(_key(partition))
         return None if entry is None else Ended(Position(*entry[1:3]), _OUTCOMES[entry[3]])
 

@@ -68,7 +68,7 @@ class MarkerWriter:
     """Appends markers to the partitions that this broker leads.
 
     Attributes:
-        coordinated: Takes those of coordinated partitions, if the cluster has a metadata service.
+        coordinated: Takes the markers of coordinated partitions, if the cluster has a metadata service.
     """
 
     def __init__(
@@ -161,7 +161,7 @@ class MarkerWriter:
     async def restore(self, partition: Partition, producer_id: int, last: Ended | None) -> bool:
         """Appends the lost marker of the producer's open transaction if its outcome is known; returns whether it was.
 
-        A copy of a coordinated partition cannot tell a lost marker from one that it has yet to receive.
+        A tail of a coordinated partition cannot tell a lost marker from one that it has yet to receive.
 
         Raises:
             AquiferError: See `Replica.append`.
@@ -205,7 +205,7 @@ class MarkerWriter:
         request: MarkerRequest,
         last: Ended | None,
     ) -> tuple[int, Ended]:
-        """Returns the marker's offset, and the transaction that it ended."""
+        """Appends a marker. Returns its offset, and the transaction that it ended."""
         log, producer_id = partition.log, batch.producer_id
         start: Position | None = None
 
@@ -263,7 +263,7 @@ class MarkerSender:
     async def send(
         self, state: Transaction, partitions: Collection[TopicIdPartition]
     ) -> tuple[dict[TopicIdPartition, ErrorCode], dict[TopicIdPartition, Ended]]:
-        """Makes one attempt; returns the partitions to retry, and where the transaction is in the others.
+        """Sends the markers once, and returns the partitions to retry, and where the transaction is in the others.
 
         NETWORK_EXCEPTION means that there was no response.
         """
@@ -295,9 +295,7 @@ class MarkerSender:
         if deleted and self._local.coordinated:
             kept = await self._local.coordinated.end_in_deleted(_request(state, {}), deleted)
             failed |= {
-                partition: result.code
-                for partition, result in kept.items()
-                if result.code not in _FINAL
+                tip: result.code for tip, result in kept.items() if result.code not in _FINAL
             }
         return failed, ended
 
@@ -308,13 +306,8 @@ class MarkerSender:
         leader: int,
         partitions: list[TopicIdPartition],
     ) -> dict[PartitionName, MarkerResult]:
-        request = _request(
-            state,
-            {
-                (partition.topic, partition.partition): last_ended.get(partition)
-                for partition in partitions
-            },
-        )
+        last = {(tip.topic, tip.partition): last_ended.get(tip) for tip in partitions}
+        request = _request(state, last)
         if leader == self._node_id:
             return await self._local.end(request)
         broker = self._view.brokers.get(leader)
@@ -331,7 +324,7 @@ class MarkerSender:
     async def _write_unchecked(
         self, request: MarkerRequest, leader: int, partitions: list[TopicIdPartition]
     ) -> dict[PartitionName, MarkerResult]:
-        """For a leader that is not upgraded yet."""
+        """Sends Kafka's WriteTxnMarkers to a leader before 0.3.0, which cannot check for lost markers."""
         marker = {
             "producer_id": request.producer.producer_id,
             "producer_epoch": request.producer.epoch,

@@ -49,8 +49,6 @@ class PeerPool:
 def by_topic(partitions: Iterable[TopicIdPartition]) -> list[tuple[str, list[int]]]:
     """Partition numbers by topic name, sorted."""
     topics: dict[str, list[int]] = {}
-    for topic, index in sorted(
-        {(partition.topic, partition.partition) for partition in partitions}
-    ):
+    for topic, index in sorted({(tip.topic, tip.partition) for tip in partitions}):
         topics.setdefault(topic, []).append(index)
     return list(topics.items())

@@ -81,9 +81,7 @@ def add(
     """
     extended = current.partitions.union(partitions)
     if len(extended) > len(current.partitions):
-        TRANSACTION_PARTITIONS.check(
-            sum(_PARTITION_BYTES + len(partition.topic) for partition in extended)
-        )
+        TRANSACTION_PARTITIONS.check(sum(_PARTITION_BYTES + len(tip.topic) for tip in extended))
     return replace(
         current,
         phase=Phase.ONGOING,

@@ -59,8 +59,8 @@ class _Pending:
     Attributes:
         added: The addition of the partition to the batch's transaction, which must succeed first.
         is_strict: A sequence gap is an error even if the coordinator does not know the producer.
-        is_in_doubt: It was in a request that got no response.
-        timer: Fails it, if the coordinator stays unavailable.
+        is_in_doubt: The batch was in a request that got no response.
+        timer: Fails the batch if the coordinator stays unavailable.
     """
 
     topic: str
@@ -110,7 +110,7 @@ class CoordinatorCommitter:
         tasks: TaskOwner,
         on_committed: Callable[[LogKey, int], None],
     ) -> None:
-        """`on_committed` gets the offset after each committed batch."""
+        """`on_committed` is called with a log's key and the offset after each committed batch."""
         self._client = client
         self._on_committed = on_committed
         self._tasks = tasks

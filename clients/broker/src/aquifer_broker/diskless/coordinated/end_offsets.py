@@ -25,7 +25,7 @@ class _Call:
 
 
 class EndOffsets:
-    """Requests that arrive during a call share the next one. The owner enters `loop`."""
+    """Batches requests for end offsets: those that arrive during a call share the next one. The owner enters `loop`."""
 
     def __init__(self, client: CoordinatorClient) -> None:
         self._client = client
@@ -33,7 +33,7 @@ class EndOffsets:
         self.loop = SupervisedLoop("coordinated end offsets", self._ask, interval_s=_INTERVAL_S)
 
     async def of(self, keys: Iterable[LogKey]) -> Mapping[LogKey, int]:
-        """Offsets that are no lower than any acknowledged one (J3), for the logs that the coordinator could vouch for."""
+        """Returns end offsets that cover every acknowledged batch. Logs that the coordinator cannot vouch for are left out."""
         call = self._next
         call.keys.update(keys)
         self.loop.wake()

@@ -1,4 +1,4 @@
-"""Keeps the tail of one coordinated partition in step with the journal. It never runs ahead of that."""
+"""Keeps the tail (the in-memory log) of one coordinated partition in step with the journal, and never ahead of it."""
 
 from itertools import dropwhile
 from math import inf
@@ -15,11 +15,11 @@ from aquifer_broker.replication.follower import RemoteBootstrap
 
 
 class DivergedError(CorruptDataError):
-    """The journal does not continue a copy, as after a rebuild that lost its last entries."""
+    """The journal does not continue a tail, as after a rebuild that lost its last entries."""
 
 
 class FollowedLog:
-    """Applies updates, and knows what to tell the coordinator.
+    """Applies the coordinator's updates to one tail, and works out the position to send back.
 
     Attributes:
         journal_bounds: The bounds in the last update; None before the first.
@@ -44,7 +44,7 @@ class FollowedLog:
         self._is_unverified = False
 
     def has_reached(self, end_offset: int, request: int) -> bool:
-        """Whether it agrees with the journal up to an offset, and has the bounds as of a request."""
+        """Whether the tail agrees with the journal up to an offset, and has the bounds as of a request."""
         is_current = self.partition.is_ready and self.updated_in >= request
         return is_current and not self._is_unverified and self.log.log_end_offset >= end_offset
 
@@ -55,13 +55,13 @@ class FollowedLog:
             self._is_unverified, self._version = True, -1
 
     def position(self) -> Position:
-        """Where it stands, with the bounds that it proposes."""
+        """The tail's end and version, with the bounds that it proposes."""
         offset = self.log.log_end_offset - self._is_unverified
         version = self._version if self.updated_in >= self.wanted_in else -1
         return Position(self.key, offset, version, self.proposal())
 
     def proposal(self) -> Bounds | None:
-        """Bounds that the journal lacks. Any copy may raise the log start; the rest is up to the home."""
+        """The bounds to propose, if the journal lacks them. Any tail may raise the log start; the rest is up to the home."""
         journal_bounds, partition = self.journal_bounds, self.partition
         if journal_bounds is None:
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
@@ -83,7 +83,7 @@ class FollowedLog:
         return None if bounds is journal_bounds else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
-        """Empties the tail, so that it continues after the released records. Only until it is ready."""
+        """Empties the tail, so that it continues after the released records. Call only before the partition is ready."""
         start, released = bounds.log_start_offset, bounds.released_offset
         if released > start:
             await bootstrap(
@@ -101,7 +101,7 @@ class FollowedLog:
         """Takes an update whose released offset the tail has reached. Returns whether the partition's role may change.
 
         Raises:
-            DivergedError: The copy must be discarded.
+            DivergedError: The tail must be discarded.
             CorruptDataError: An entry is damaged.
         """
         _, version, bounds, end_offset, entries = update
@@ -145,7 +145,7 @@ class FollowedLog:
             raise DivergedError(f"the journal has gone back from {journal_bounds} to {bounds}")
 
     def _continuation(self, update: Update) -> bytes:
-        """The entries that follow the tail. Empty if the update answers the position of an earlier copy, and would leave a gap."""
+        """The entries that follow the tail. Empty if the update answers the position of an earlier tail, and would leave a gap."""
         log = self.log
         offset = log.log_end_offset - self._is_unverified
         entries = list(

@@ -1,4 +1,4 @@
-"""Keeps a broker's copies in step with the journal: those whose home it is, and those that its consumers read."""
+"""Keeps a broker's tails in step with the journal: those whose home it is, and those that its consumers read."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
@@ -40,7 +40,7 @@ _STEP_BYTES: Final = 256 << 10
 
 
 class FollowedLogs:
-    """`loops`, entered by the owner, do the work."""
+    """Follows the journal for all coordinated partitions on this broker. The owner enters `loops`."""
 
     def __init__(
         self,
@@ -81,10 +81,8 @@ class FollowedLogs:
         return self._follower.failures_in_a_row > 0
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
-        """Waits until copies have all that the journal had at the call (J3). Returns the partitions that do not."""
-        keys = {
-            log_key(partition.topic_id, partition.partition): partition for partition in partitions
-        }
+        """Waits until tails have every batch that was acknowledged before the call. Returns the partitions that do not."""
+        keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         checks: dict[LogKey, Callable[[], bool]] = {}
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
@@ -98,12 +96,10 @@ class FollowedLogs:
                         self._mark_dirty(key)
                 for check in checks.values():
                     await self._progress.wait_until(check)
-        return {
-            partition for key, partition in keys.items() if key not in checks or not checks[key]()
-        }
+        return {tip for key, tip in keys.items() if key not in checks or not checks[key]()}
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
-        """Call before a producer is told of its batch, whose entry may reach the copy later."""
+        """Makes fetches wait for a batch that its producer is about to be told of. Its entry may reach the tail later."""
         followed = self._logs.get(key)
         if followed is not None and end_offset > (log := followed.log).acknowledged_end:
             log.acknowledged_end = end_offset
@@ -124,7 +120,7 @@ class FollowedLogs:
                     )
                 )
         except TimeoutError:
-            # Updates have stopped, and later fetches get what the copies have.
+            # Updates have stopped, and later fetches get what the tails have.
             for followed in ends:
                 followed.log.acknowledged_end = 0
             self._behind -= ends.keys()
@@ -197,7 +193,7 @@ class FollowedLogs:
         return self._logs
 
     async def _evict_idle(self) -> None:
-        """Drops idle copies, and repeats what the coordinator has not taken."""
+        """Drops idle tails, and repeats what the coordinator has not taken."""
         if not self._sweeps.is_due(len(self._logs)):
             return
         now_s = asyncio.get_running_loop().time()
@@ -214,16 +210,12 @@ class FollowedLogs:
         if not (self._logs or self._session.has_news):
             return
         await self._apply_all(await self._session.updates())
-        self._behind = {
-            followed
-            for followed in self._behind
-            if followed.log.acknowledged_end > followed.log.log_end_offset
-        }
+        self._behind = set(filter(_lacks_acknowledged, self._behind))
         self._progress.wake()
         self._follower.wake()
 
     async def _apply_all(self, updates: Iterable[Update]) -> None:
-        """Takes one step of the event loop for a round, so that each fetch is woken once."""
+        """Applies a response in as few steps of the event loop as its size allows, so that each fetch is woken once."""
         size_bytes = 0
         for update in updates:
             self._session.tell(update.key)
@@ -259,7 +251,7 @@ class FollowedLogs:
                 self._pause(followed, None)
 
     def _pause(self, followed: FollowedLog, restart_at: Bounds | None) -> None:
-        """A copy that needs remote storage, or has failed, must not hold up the others."""
+        """Takes a tail out of the session while it restarts from remote storage or backs off, so that it holds up no other."""
 
         async def work() -> None:
             try:
@@ -282,7 +274,7 @@ class FollowedLogs:
 
 @dataclass(frozen=True, slots=True)
 class _Link:
-    """Implements `Journal`."""
+    """Implements `Journal` for one tail."""
 
     logs: FollowedLogs
     followed: FollowedLog
@@ -301,6 +293,10 @@ class _Link:
 
     async def entries(self, offsets: range) -> bytes:
         return await self.logs.reader.entries(self.followed.key, offsets)
+
+
+def _lacks_acknowledged(followed: FollowedLog) -> bool:
+    return followed.log.acknowledged_end > followed.log.log_end_offset
 
 
 def _unavailable(followed: FollowedLog, what: str) -> UnavailableError:

@@ -21,7 +21,7 @@ class EntryReader:
         self._turn = asyncio.Lock()
 
     async def entries(self, key: LogKey, offsets: range) -> bytes:
-        """See `Journal.entries`."""
+        """Implements `Journal.entries` for any log."""
         found: list[bytes] = []
         offset = offsets.start
         async with self._turn:

@@ -1,4 +1,4 @@
-"""A broker's session with the coordinator, which remembers where its copies stand."""
+"""A broker's session with the coordinator, which remembers where its tails stand."""
 
 import asyncio
 import secrets
@@ -18,10 +18,10 @@ MAX_WAIT_S: Final = 2.0
 
 
 class FollowSession:
-    """Makes one request at a time.
+    """Long-polls the coordinator for updates, one request at a time, and sends only the positions that changed.
 
     Attributes:
-        requests: How many have begun.
+        requests: The number of requests begun.
     """
 
     def __init__(
@@ -41,18 +41,18 @@ class FollowSession:
 
     @property
     def has_news(self) -> bool:
-        """Whether a position, or the absence of a log, is untold."""
+        """Whether the coordinator has yet to be told of a position, or of a log's removal."""
         return bool(self._dirty)
 
     def tell(self, key: LogKey) -> None:
-        """Sends a log's position with the next request. One that waits for updates is cancelled."""
+        """Sends a log's position with the next request. A request that is waiting for updates is cancelled."""
         self._dirty[key] = None
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
             waiting.reschedule(0)
 
     async def updates(self) -> list[Update]:
-        """Waits for what the copies lack. An update is repeated until its log is told again.
+        """Waits for what the tails lack. An update is repeated until its log is told again.
 
         Raises:
             AquiferError: The coordinator is unavailable.

@@ -55,7 +55,7 @@ _Commits = Sequence[tuple[CommitRequest, Coordinates]]
 
 
 class CommitHandler:
-    """One task appends the batches of a request. A batch that has to wait gets its own, so it delays no other.
+    """Serves commit requests. One task appends the batches of a request. A batch that has to wait gets its own, so it delays no other.
 
     Every batch gets its result as soon as it has one.
     """
@@ -146,7 +146,7 @@ class CommitHandler:
     async def _commit(
         self, commit: CommitRequest, stored: Coordinates, *, may_wait: bool
     ) -> tuple[Replica, AppendInfo] | None:
-        """None if nothing was appended because that takes a wait."""
+        """Appends one placeholder, or finds its earlier append. Returns None if it would have to wait and may not."""
         epoch = commit.leader_epoch
         partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         if partition is ErrorCode.not_leader_or_follower:
@@ -157,7 +157,7 @@ class CommitHandler:
         # Without tiering, this broker has not applied the topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
             raise NotLeaderError(f"this broker does not lead the partition in epoch {epoch}")
-        # W2: the view that made this broker the leader has the floor of that moment or a later one.
+        # The view that made this broker the leader has the WAL floor of that moment or a later one (wal.md, W2).
         partition.log.diskless.raise_floor(self._view.wal_floor)
         if (info := partition.log.diskless.find(stored)) is not None:
             return partition, info
@@ -227,7 +227,7 @@ def _check_history(partition: Replica, commit: CommitRequest) -> None:
 
 
 def _append_may_wait(partition: Replica, commit: CommitRequest) -> bool:
-    """For the transaction's coordinator, a truncation or move of the log, or a flush."""
+    """Whether the append may wait for the transaction's coordinator, a truncation or move of the log, or a flush."""
     log = partition.log
     return (
         commit.placeholder.is_transactional

@@ -11,7 +11,7 @@ from aquifer_core.errors import UnavailableError
 logger = structlog.get_logger(__name__)
 
 _REQUEST_BYTES: Final = 4 << 20
-"""Well below what a broker accepts."""
+"""The size at which a request is split, well below what a broker accepts."""
 
 Send = Callable[[int, bytes], Awaitable[None]]
 """Delivers a payload to a broker, possibly this one, or raises `UnavailableError`."""
@@ -19,7 +19,7 @@ _Posted = tuple[bytes, Callable[[str], None] | None]
 
 
 class Outbox:
-    """Requests to different brokers run in parallel."""
+    """Queues messages by broker. Requests to different brokers run in parallel."""
 
     def __init__(self, send: Send, tasks: TaskOwner) -> None:
         self._send = send

@@ -61,7 +61,7 @@ class WalCache:
     The disk belongs to the logs. Of the space that they leave, the cache keeps a reserve free and takes at most half of the rest.
 
     Attributes:
-        size_bytes: Of the files.
+        size_bytes: The size of the cache's files on disk.
     """
 
     def __init__(self, directory: Path, capacity_bytes: int) -> None:
@@ -105,7 +105,7 @@ class WalCache:
         return self._extent_of(file, position, size_bytes) is not None
 
     def find(self, file: WalFileId, position: int, size_bytes: int) -> memoryview | None:
-        """A range that is in memory."""
+        """Returns a range if it is in memory."""
         extent = self._extent_of(file, position, size_bytes)
         if extent is None or extent.data is None:
             return None
@@ -127,7 +127,7 @@ class WalCache:
         return None
 
     def on_log_grown(self, size_bytes: int) -> None:
-        """Gives way in step with appends, which may fill a small disk faster than a periodic check notices."""
+        """Frees space in step with appends to the logs, which may fill a small disk faster than a periodic check notices."""
         self._unchecked_bytes += size_bytes
         if self._spills and self._unchecked_bytes >= _CHECK_EVERY_BYTES:
             self.give_way()
@@ -145,7 +145,7 @@ class WalCache:
             )
 
     def retain(self, oldest_epoch: int, floor: int) -> None:
-        """Evicts WAL files of earlier epochs. Those above the floor stay in memory, since they can still be committed.
+        """Evicts WAL files of earlier epochs. Those above the WAL floor stay in memory, since they can still be committed.
 
         Also closes all descriptors, so that files which were deleted from outside free their space.
         """
@@ -177,7 +177,7 @@ class WalCache:
         return extent, data
 
     def _free_memory(self) -> None:
-        """Frees a little more than it must, so that small extents share a write. The newest waits for its readers."""
+        """Moves the oldest extents to disk, a few more than needed so that they share a write. The newest stays for its readers."""
         self.give_way()
         max_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
         while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
@@ -200,7 +200,7 @@ class WalCache:
     def _try_disk(
         self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, max_bytes: int
     ) -> bool:
-        """After a disk error the files are deleted, leaving the space to the logs."""
+        """Writes extents to disk, if they fit. After a disk error the files are deleted, leaving the space to the logs."""
         if size_bytes > self._limit_bytes:
             return False
         self._shrink_to(self._limit_bytes - size_bytes)
@@ -224,7 +224,7 @@ class WalCache:
         return True
 
     def _spill_to_extend(self, max_bytes: int) -> _Spill:
-        """Files are evicted whole, so each must be a small part of the cache."""
+        """Chooses the file to append to. Files are evicted whole, so each must be a small part of the cache."""
         if self._spills:
             last = self._spills[-1]
             if last.file.size_bytes < max_bytes and last.file.path.exists():

@@ -53,7 +53,7 @@ class _Range:
 
 
 class WalDownloads:
-    """The downloads of one file take turns, and each serves all requests that have arrived."""
+    """Downloads from one store. The downloads of one file take turns, and each serves all requests that have arrived."""
 
     def __init__(self, store: WalStore, cache: WalCache, tasks: TaskOwner) -> None:
         self._store = store
@@ -68,14 +68,14 @@ class WalDownloads:
 
     def expect(self, file: WalFileId, position: int, size_bytes: int) -> None:
         """Notes a batch that this broker will tier. The first download from its file takes all of those."""
-        if (known := self._expected.get(file)) is None:
+        if (expected := self._expected.get(file)) is None:
             self._expected[file] = _Range(position, position + size_bytes, size_bytes)
             return
-        known.wanted_bytes += size_bytes
-        if position < known.start:
-            known.start = position
-        elif position >= known.end:
-            known.end = position + size_bytes
+        expected.wanted_bytes += size_bytes
+        if position < expected.start:
+            expected.start = position
+        elif position >= expected.end:
+            expected.end = position + size_bytes
 
     def expect_soon(self, file: WalFileId, position: int, size_bytes: int) -> None:
         """As `expect`, for a new commit. It is downloaded while the zone's storage service has the file in memory."""
@@ -99,7 +99,7 @@ class WalDownloads:
         return latest if latest is not None and stored in latest.results else None
 
     def request(self, stored: Coordinates, cause: ReadCause) -> Download:
-        """Has a batch downloaded. Requests in the same step of the event loop are merged."""
+        """Starts or joins the download of a batch. Requests in the same step of the event loop are merged."""
         if (download := self.pending(stored)) is None:
             download = self._next_download(stored.file, cause)
             download.results[stored] = None
@@ -194,7 +194,7 @@ class WalDownloads:
                     return memoryview(await self._store.read(file, where.start, len(where)))
 
     def _fail(self, download: Download, wanted: Sequence[Coordinates], error: Failure) -> None:
-        """Those who need the batches report it."""
+        """Records a failure for the readers of the batches, which report it."""
         failed = dict.fromkeys(wanted, error)
         download.results.update(failed)
         self._failures.update(failed)

@@ -106,7 +106,7 @@ class Materialiser:
         }
 
     async def _download(self, segment: WalBatches, batches: range) -> bytes:
-        """Stops before a batch that was cached or cannot be read, and raises if it cannot read the first."""
+        """Downloads batches. It stops before one that was cached or cannot be read, and raises if it cannot read the first."""
         self._check_local(segment, batches.start)
         _, first = next(segment.stored(batches))
         if isinstance(report := self._reports.get(first), AquiferError):
@@ -125,7 +125,7 @@ class Materialiser:
     async def _keep_report(
         self, segment: WalBatches, number: int, stored: Coordinates, failure: Failure
     ) -> None:
-        """Fetches get the error for a while, instead of asking the store and the metadata again."""
+        """Caches a failed read's error, which fetches get for a while instead of asking the store and the metadata again."""
         try:
             await self._report(segment, number, failure)
         except AquiferError as error:
@@ -155,7 +155,7 @@ class Materialiser:
         raise RemoteStorageUnavailableError(message) from error
 
     def _note_loss(self, segment: WalBatches, number: int, cause: str) -> None:
-        """An accepted loss takes effect only now, so that a file that was put back is still read."""
+        """Records an unreadable batch. A loss that an operator has accepted takes effect only now, so that a file that was put back is still read."""
         log, last_offset = self._log, segment.offsets[number + 1] - 1
         lost = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         if any(last_offset in offsets for offsets in lost):

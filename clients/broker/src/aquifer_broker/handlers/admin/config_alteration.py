@@ -147,7 +147,7 @@ class ConfigAlteration:
         return after
 
     def _list_defaults(self) -> dict[str, str]:
-        """Starting from the built-in `delete` would apply retention to a topic compacted by default."""
+        """The lists that a change starts from. Starting from the built-in `delete` would apply retention to a topic compacted by default."""
         policy = config_text(self._services.config.log_defaults.cleanup_policy) or ""
         return {"cleanup.policy": policy, "log.cleanup.policy": policy}
 
@@ -165,7 +165,7 @@ def _check_input(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> 
 def _explicit(
     change: ConfigChange, before: Mapping[str, str], after: Mapping[str, str]
 ) -> ConfigChange:
-    """A list that was not set is changed from its default, which only brokers know."""
+    """Turns a change of an unset list into a SET. Such a list is changed from its default, which only brokers know."""
     is_list_change = change.operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
     if not is_list_change or change.key in before:
         return change

@@ -6,18 +6,15 @@ from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResource
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.config_entries import Dynamic
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call
 
 _CLIENT_METRICS: Final = 16
 
 
-class ListConfigResourcesHandler:
+class ListConfigResourcesHandler(ApiHandler):
     """Serves ListConfigResources (KIP-1142). Version 0 lists only client metrics subscriptions."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the resources of the requested types, or of all types."""

@@ -22,7 +22,7 @@ from aquifer_broker.handlers.admin.config_entries import (
 )
 from aquifer_broker.handlers.admin.config_resources import dynamic_of, no_topic, resource_type
 from aquifer_broker.handlers.admin.loggers import alter_loggers, logger_entries
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.codec import encode_array
 from aquifer_broker.protocol.config_resource import ResourceType
 from aquifer_broker.protocol.dispatch import Answer, Call
@@ -77,11 +77,8 @@ def _named_twice(configs: Sequence[Any]) -> str | None:
     return next((name for name, count in counts.items() if count > 1), None)
 
 
-class DescribeConfigsHandler:
+class DescribeConfigsHandler(ApiHandler):
     """Handles DescribeConfigs v1 to v4."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Describes each resource. Once the response is at its size limit, the rest get that error."""
@@ -107,7 +104,7 @@ class DescribeConfigsHandler:
         return {"results": results}
 
     def _content(self, resource: Any) -> Hashable:
-        """Equal for resources that have equal entries."""
+        """A key that is equal for resources that have equal entries."""
         kind, name = resource_type(resource), resource.resource_name
         if kind is ResourceType.GROUP:
             configs = self._services.groups.configs.stored(name)
@@ -125,7 +122,7 @@ class DescribeConfigsHandler:
             if not getattr(call.body, "include_documentation", False):
                 entry["documentation"] = None
             for setting in (entry, *entry["synonyms"]) if call.version < 4 else ():
-                # Stored by an earlier release, and too long for a string of these versions.
+                # A release before 0.3.0 may have stored a value that is too long for a string of these versions.
                 if size_of(setting["value"] or "") > CONFIG_VALUE.most:
                     setting["value"] = None
         return entries

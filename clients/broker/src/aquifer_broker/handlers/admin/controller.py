@@ -5,31 +5,28 @@ from typing import Any, Final
 from aquifer_core.text.escaping import shortened
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import DISABLED_FEATURES, FEATURES
 
 _METADATA_LOG: Final = ("__cluster_metadata", [0])
 _LEADER_EPOCH: Final = 1
-"""There are no elections."""
+"""The quorum's leader epoch never changes, because there are no elections."""
 _UNKNOWN_TIME: Final = -1
 _UPGRADE_TYPES: Final = (1, 2, 3)
 _LEVELS: Final = {**dict.fromkeys(DISABLED_FEATURES, 0), **FEATURES}
 
 
-class DescribeQuorumHandler:
+class DescribeQuorumHandler(ApiHandler):
     """Serves DescribeQuorum v0 to v2.
 
     Every live broker accepts changes and commits them to one database, so all are voters and none
     lags. The leader is this broker, which Metadata names as the controller.
     """
 
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
-
     async def __call__(self, call: Call) -> Answer:
-        """Offsets are the newest version of the cluster's metadata that this broker has seen."""
+        """Describes the quorum. Offsets are the newest version of the cluster's metadata that this broker has seen."""
         asked = [
             (topic.topic_name, [partition.partition_index for partition in topic.partitions])
             for topic in call.body.topics
@@ -41,9 +38,7 @@ class DescribeQuorumHandler:
             ]
             return Sparse(topics=topics)
         view, leader_id = self._services.view, self._services.config.node_id
-        others = [
-            broker.broker_id for broker in view.live_brokers() if broker.broker_id != leader_id
-        ]
+        others = [broker.broker_id for broker in view.live_brokers(but=leader_id)]
         voters = [
             self._voter(leader_id, self._services.clock.now_ms()),
             *(self._voter(broker_id, _UNKNOWN_TIME) for broker_id in others),
@@ -72,7 +67,7 @@ class DescribeQuorumHandler:
         }
 
     def _node(self, broker_id: int, listener: str) -> dict[str, Any]:
-        """As in Metadata, a client learns only the addresses of its own listener."""
+        """Describes a voter's addresses. As in Metadata, a client learns only the addresses of its own listener."""
         broker = self._services.view.brokers.get(broker_id)
         listeners = [
             {"name": listener.upper(), "host": endpoint.host, "port": endpoint.port}

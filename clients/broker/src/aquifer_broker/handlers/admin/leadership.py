@@ -15,7 +15,7 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -34,11 +34,8 @@ _Key = tuple[str, int]
 _Entry = dict[str, Any]
 
 
-class ElectLeadersHandler:
+class ElectLeadersHandler(ApiHandler):
     """Serves ElectLeaders v0 to v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Elects for the named partitions or, without a list, for all that need it."""
@@ -75,11 +72,8 @@ class ElectLeadersHandler:
         }
 
 
-class AlterPartitionReassignmentsHandler:
+class AlterPartitionReassignmentsHandler(ApiHandler):
     """Serves AlterPartitionReassignments v0 and v1."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Starts or replaces reassignments; null replicas cancel one."""
@@ -130,11 +124,8 @@ class AlterPartitionReassignmentsHandler:
         return None
 
 
-class ListPartitionReassignmentsHandler:
+class ListPartitionReassignmentsHandler(ApiHandler):
     """Serves ListPartitionReassignments v0."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the ongoing reassignments of the named partitions, or of all."""
@@ -160,11 +151,8 @@ class ListPartitionReassignmentsHandler:
         }
 
 
-class UnregisterBrokerHandler:
+class UnregisterBrokerHandler(ApiHandler):
     """Serves UnregisterBroker v0."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Removes a decommissioned broker; refuses one that is running or has replicas."""

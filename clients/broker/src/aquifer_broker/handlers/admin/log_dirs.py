@@ -10,7 +10,7 @@ import structlog
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.log.base import Log
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -20,11 +20,8 @@ logger = structlog.get_logger(__name__)
 _MAX_PATH_LENGTH: Final = 4096
 
 
-class AlterReplicaLogDirsHandler:
+class AlterReplicaLogDirsHandler(ApiHandler):
     """Serves AlterReplicaLogDirs v1 and v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Starts moving logs to other directories of this broker. Remote segments stay where they are."""
@@ -65,11 +62,8 @@ class AlterReplicaLogDirsHandler:
         return ErrorCode.none
 
 
-class DescribeLogDirsHandler:
+class DescribeLogDirsHandler(ApiHandler):
     """Serves DescribeLogDirs v1 to v5. No directory is cordoned."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Sizes of this broker's logs and of ongoing moves, by directory."""
@@ -98,7 +92,7 @@ class DescribeLogDirsHandler:
         return {"error_code": ErrorCode.none, "results": results}
 
     def _is_home(self, tail: Log) -> bool:
-        """Tools add up the sizes, so only its home reports a coordinated partition."""
+        """Whether this broker is a tail's home. Tools add up the sizes, so only its home reports a coordinated partition."""
         tip = tail.topic_id_partition
         hosted = self._services.partitions.get(tip.topic, tip.partition)
         return hosted is not None and hosted.is_assigned_leader

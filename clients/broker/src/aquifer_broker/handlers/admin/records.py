@@ -13,7 +13,7 @@ from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
-from aquifer_broker.handlers.services import INTERNAL_TOPICS, BrokerServices
+from aquifer_broker.handlers.services import INTERNAL_TOPICS, ApiHandler
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -41,11 +41,8 @@ class _Deletion(Generic[_P]):
     offset: int
 
 
-class DeleteRecordsHandler:
+class DeleteRecordsHandler(ApiHandler):
     """Handles DeleteRecords v0 to v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Raises log starts durably and waits for the followers; remote data is deleted later."""
@@ -185,11 +182,8 @@ def _result(index: int, result: int | ErrorCode) -> dict[str, Any]:
     return {"partition_index": index, "low_watermark": result, "error_code": ErrorCode.none}
 
 
-class OffsetForLeaderEpochHandler:
+class OffsetForLeaderEpochHandler(ApiHandler):
     """Handles OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Return the end offsets of leader epochs."""

@@ -1,6 +1,7 @@
 """DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554)."""
 
 from collections import Counter
+from operator import attrgetter
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.access import AccessChange, ScramCredential
@@ -41,9 +42,7 @@ class ScramCredentialHandlers:
         except AquiferError as error:
             return failure_of(error)
         found: dict[str, Answer] = {}
-        for credential in sorted(
-            state.credentials, key=lambda credential: (credential.name, credential.mechanism)
-        ):
+        for credential in sorted(state.credentials, key=attrgetter("name", "mechanism")):
             found.setdefault(credential.name, {"credential_infos": []})["credential_infos"].append(
                 {"mechanism": _NUMBERS[credential.mechanism], "iterations": credential.iterations}
             )

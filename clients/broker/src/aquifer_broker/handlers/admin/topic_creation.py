@@ -76,7 +76,7 @@ class TopicCreation:
     async def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool, timeout_s: float
     ) -> list[TopicResult]:
-        """Results in request order. Waits briefly for this broker to open the partitions that it leads.
+        """Creates topics, and returns their results in request order. It waits briefly for this broker to open the partitions that it leads.
 
         Raises:
             UnavailableError: the metadata service does not respond.
@@ -138,7 +138,7 @@ class TopicCreation:
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
         """The same topics with -1 replaced by the cluster's defaults, or this broker's where it has none.
 
-        Passing -1 on would give a topic one replica if the metadata service is of an earlier release.
+        Passing -1 on would give a topic one replica if the metadata service is older than 0.4.0.
         """
         if not any(map(_needs_default, topics)):
             return list(topics)
@@ -168,7 +168,7 @@ class TopicCreation:
         if wrong is not None:
             return TopicResult(name=topic.name, reason=ErrorReason.INVALID_TOPIC, message=wrong)
         try:
-            # The metadata service checks this too, unless it is of an earlier release.
+            # The metadata service checks this too, unless it is older than 0.3.0.
             if self._services.view.topic(topic.name) is None:
                 check_not_reserved(topic.name)
             self.check_configs(topic.configs)

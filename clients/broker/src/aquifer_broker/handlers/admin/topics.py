@@ -17,7 +17,7 @@ from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.admin.config_entries import topic_entries
 from aquifer_broker.handlers.admin.config_resources import dynamic_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, creation_error_code
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of, error_code_of_reason
@@ -102,11 +102,8 @@ class CreateTopicsHandler:
         }
 
 
-class DeleteTopicsHandler:
+class DeleteTopicsHandler(ApiHandler):
     """Handles DeleteTopics v1 to v6."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Deletes by name or, from v6 on, by id."""
@@ -162,11 +159,8 @@ class DeleteTopicsHandler:
         )
 
 
-class CreatePartitionsHandler:
+class CreatePartitionsHandler(ApiHandler):
     """Handles CreatePartitions v0 to v3."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Adds partitions; the count may only rise."""

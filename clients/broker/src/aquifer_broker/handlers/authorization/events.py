@@ -20,7 +20,7 @@ _MAY_HAVE_SUCCEEDED: Final = (ErrorCode.request_timed_out, ErrorCode.unknown_ser
 
 
 def _audit(call: Call, *, allowed: bool, **fields: Any) -> None:
-    """Omits the client id, which for a broker is a secret."""
+    """Writes an event. It omits the client id, which for a broker is a secret."""
     audit(
         principal=call.client.principal or "",
         action=call.request.api_key.name.title().replace("_", ""),

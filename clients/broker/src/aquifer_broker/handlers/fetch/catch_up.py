@@ -1,4 +1,4 @@
-"""Keeps a lagging copy of a coordinated partition from resetting a consumer."""
+"""Keeps a lagging tail of a coordinated partition from resetting a consumer."""
 
 import asyncio
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ from aquifer_broker.replication.hosted_partitions import HostedPartitions
 
 
 class FetchCatchUp:
-    """Opens and updates the copies that one fetch needs, in the background, so that its other partitions are still read."""
+    """Opens and updates the tails that one fetch needs, in the background, so that its other partitions are still read."""
 
     __slots__ = ("_asked", "_current", "_partitions", "_task", "_wanted")
 
@@ -24,33 +24,29 @@ class FetchCatchUp:
         self._task: asyncio.Task[set[tuple[str, int]]] | None = None
 
     def begin_pass(self) -> None:
-        """Takes over a result. One that arrives later says nothing about the reads of this pass."""
+        """Takes the result of a finished catch-up. One that arrives later says nothing about the reads of this pass."""
         if self._task is not None and self._task.done():
             behind, self._task = self._task.result(), None
-            self._current.update(
-                partition
-                for partition in self._wanted
-                if (partition.topic, partition.partition) not in behind
-            )
+            self._current |= {
+                tip for tip in self._wanted if (tip.topic, tip.partition) not in behind
+            }
 
-    def check(self, unsure: Iterable[PartitionRead]) -> asyncio.Task[Any] | None:
-        """Gives a retriable error to the reads whose copies are not known to be current. Returns the work that may change that."""
-        doubted = set()
-        for read in unsure:
+    def check(self, maybe_stale: Iterable[PartitionRead]) -> asyncio.Task[Any] | None:
+        """Gives a retriable error to the reads whose tails are not known to be current. Returns the work that may change that."""
+        lagging = set()
+        for read in maybe_stale:
             if (partition := read.target.topic) is not None and partition not in self._current:
                 read.diverging, read.error = None, ErrorCode.not_leader_or_follower
-                doubted.add(partition)
-        if self._task is None and (wanted := doubted - self._asked):
+                lagging.add(partition)
+        if self._task is None and (wanted := lagging - self._asked):
             self._wanted = wanted
             self._asked |= wanted
             self._task = asyncio.create_task(
-                self._partitions.catch_up(
-                    [(partition.topic, (partition.partition,)) for partition in wanted]
-                )
+                self._partitions.catch_up([(tip.topic, (tip.partition,)) for tip in wanted])
             )
-        return self._task if doubted else None
+        return self._task if lagging else None
 
     def close(self) -> None:
-        """Stops waiting. Copies that were opened stay for the next fetch."""
+        """Stops waiting. Tails that were opened stay for the next fetch."""
         if self._task is not None:
             self._task.cancel()

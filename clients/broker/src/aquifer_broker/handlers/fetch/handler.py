@@ -126,15 +126,17 @@ class _ConsumerFetch:
                     # The rest is on its way, and is given the time of a remote read.
                     deadline_s = min(deadline_s, loop.time() + download_wait_s)
                     is_enough, until_s = False, deadline_s
-                catching_up = catch_up.check(fetch_pass.unsure) if fetch_pass.unsure else None
-                # Copies that are behind get the time of a remote read, or more while nothing else is there.
-                awaits_copies = catching_up is not None and not (
+                catching_up = (
+                    catch_up.check(fetch_pass.maybe_stale) if fetch_pass.maybe_stale else None
+                )
+                # Tails that are behind get the time of a remote read, or more while nothing else is there.
+                awaits_tails = catching_up is not None and not (
                     client.long_polls_ended
                     or (
                         loop.time() >= download_deadline_s and (size_bytes or fetch_pass.has_remote)
                     )
                 )
-                if not awaits_copies and (
+                if not awaits_tails and (
                     is_enough
                     or (size_bytes and fetch_pass.cut_short)
                     or fetch_pass.has_remote

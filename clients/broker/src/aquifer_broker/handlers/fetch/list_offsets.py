@@ -16,7 +16,7 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
@@ -102,11 +102,8 @@ class _Found:
 _NOT_FOUND: Final = _Found()
 
 
-class ListOffsetsHandler:
+class ListOffsetsHandler(ApiHandler):
     """Handles ListOffsets v1 to v11."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
         """Searches run concurrently, each with its own timeout. A repeated partition is refused, as in Kafka."""
@@ -116,9 +113,7 @@ class ListOffsetsHandler:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
         counts = Counter(
-            (topic.name, partition.partition_index)
-            for topic in body.topics
-            for partition in topic.partitions
+            (topic.name, part.partition_index) for topic in body.topics for part in topic.partitions
         )
         behind = await self._services.partitions.catch_up(
             (topic.name, (partition.partition_index for partition in topic.partitions))
@@ -242,7 +237,7 @@ class ListOffsetsHandler:
 
 
 def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | ErrorCode:
-    """A new leader's high watermark may trail its predecessor's, and offsets must not go backwards (KIP-207)."""
+    """Replaces a result that may be stale by an error. A new leader's high watermark may trail its predecessor's, and offsets must not go backwards (KIP-207)."""
     if (
         isinstance(result, ErrorCode)
         or lookup.log.high_watermark >= lookup.hosted.epoch_start_offset
@@ -292,7 +287,7 @@ def _epoch_at(log: Log, offset: int) -> int:
 
 
 async def _latest(lookup: _Lookup) -> _Found:
-    # A copy may get a new home's records before the broker hears of it. With the older epoch, the
+    # A tail may get a new home's records before the broker hears of it. With the older epoch, the
     # offset would later look truncated.
     hosted, latest = lookup.hosted, lookup.log.latest_epoch
     epoch = max(

@@ -93,13 +93,13 @@ class FetchPass:
     A context manager: local records count toward the response budget until it exits.
 
     Attributes:
-        local_bytes: of the records that were read.
+        local_bytes: the size of the records that were read.
         has_remote: a read needs remote storage.
         cut_short: records were left out that waiting would not add: they are in a later segment, or
             the response budget is used up.
-        downloads: of diskless records that this fetch or the next one needs.
+        downloads: the downloads of diskless records that this fetch or the next one needs.
         lacks_downloads: records were left out because they are not materialised yet.
-        unsure: reads of coordinated partitions that may have failed only because the copy is behind or missing.
+        maybe_stale: reads of coordinated partitions that may have failed only because the tail is behind or missing.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class FetchPass:
         self.cut_short = False
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
-        self.unsure: list[PartitionRead] = []
+        self.maybe_stale: list[PartitionRead] = []
         self._has_waited = False
         self._has_zone = has_zone
         self._consumer: RackConsumer | None = None
@@ -246,7 +246,7 @@ class FetchPass:
         if isinstance(hosted, ErrorCode):
             read.error = hosted
             if hosted is ErrorCode.not_leader_or_follower and self._opens_on_demand(read.target):
-                self.unsure.append(read)
+                self.maybe_stale.append(read)
         else:
             read.hosted = hosted
         return read.hosted
@@ -258,7 +258,7 @@ class FetchPass:
     async def _confirm_out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
         """Keeps a log that merely lags from resetting a consumer's position."""
         if not kind_of_log(hosted.log).is_replicated:
-            self.unsure.append(read)
+            self.maybe_stale.append(read)
         elif not hosted.is_leader and not await self._leader_agrees(hosted, read.target):
             # A follower may just be behind; only the leader can tell a consumer to reset its position.
             read.diverging, read.error = None, ErrorCode.not_leader_or_follower
@@ -273,7 +273,7 @@ class FetchPass:
         return topic is not None and kind_of(topic.configs).is_diskless
 
     async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
-        """A consumer that takes this broker for the leader would only come back here."""
+        """Whether the leader confirms the error, for a consumer that takes this follower for it and would only come back."""
         offset, epoch = target.fetch_offset, target.last_fetched_epoch
         return self._stands_in(follower.topic_id_partition.topic) and (
             offset < follower.log.log_start_offset
@@ -340,7 +340,7 @@ class FetchPass:
             self._min_one_batch = False
 
     def _out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
-        """Offsets below the local log may be remote; all others are out of range."""
+        """Handles an offset outside the local log. Those below it may be remote; all others are out of range."""
         log = hosted.log
         offset = read.target.fetch_offset
         is_remote = log.tiering_enabled and (

@@ -53,7 +53,9 @@ async def refused_topics(call: Call[FetchRequest], error: ErrorCode) -> list[Top
     """All partitions of a request with one error."""
     topics = []
     for topic in call.body.topics:
-        failed = await call.pace.map(lambda one: _failed(one.partition, error), topic.partitions)
+        failed = await call.pace.map(
+            lambda named: _failed(named.partition, error), topic.partitions
+        )
         topics.append(topic_response(key_of(topic, call.version), failed))
         await call.pace.pause()
     return topics

@@ -82,7 +82,7 @@ class FetchSession:
 
     Attributes:
         id: 0 unless the consumer has a session in the sense of KIP-227.
-        epoch: Of the next incremental request.
+        epoch: The epoch of the next incremental request.
         is_full: The present request names all partitions, and its response must too.
         has_long_name: A topic's name is longer than any that can exist.
         answered: The entries in the response to the present request, if it is incremental.
@@ -100,11 +100,11 @@ class FetchSession:
         self._ranks = itertools.count(1)
 
     def entries(self) -> Iterator[SessionEntry]:
-        """After a full request, in its order."""
+        """All entries. After a full request they are in its order."""
         return itertools.chain.from_iterable(map(dict.values, self.topics.values()))
 
     def changed_in_order(self) -> list[SessionEntry]:
-        """What a pass has to read."""
+        """The entries that a pass has to read, by rank."""
         return sorted(self.changed, key=_RANK)
 
     def move_to_end(self, entry: SessionEntry) -> None:
@@ -118,7 +118,7 @@ class FetchSession:
             self.changed.add(entry)
 
     def take_back_answer(self) -> None:
-        """Call if the consumer does not get the response that was made."""
+        """Marks the entries of a response as unsent, because the consumer does not get it."""
         for entry in self.answered:
             entry.sent = None
         self.changed.update(self.answered)

@@ -30,11 +30,11 @@ _OPENING: Final = 0
 _SESSIONLESS: Final = -1
 _MAX_ID: Final = 2**31 - 1
 _EVICTABLE_AFTER_S: Final = 120.0
-"""As in Kafka."""
+"""An unused session may be evicted after this time, as in Kafka."""
 _SESSION_WEIGHT: Final = 4
 """A session itself takes the memory of this many partitions."""
 _REREAD_S: Final = 20.0
-"""Idle partitions are read this often, which keeps the copies of coordinated ones open."""
+"""Idle partitions are read this often, which keeps the tails of coordinated ones open."""
 
 NextFetch = Callable[[Call[FetchRequest]], Awaitable[Any]]
 
@@ -121,7 +121,7 @@ class SessionCache:
                 self._suspend(slot)
 
     def _slot_for(self, call: Call[FetchRequest], *, is_full: bool) -> _Slot | ErrorCode:
-        """Also makes it the connection's. A full fetch ends the session that it names."""
+        """Finds or creates a request's session, and makes it the connection's. A full fetch ends the session that it names."""
         client = call.client
         named = self._by_id.get(call.body.session_id) if call.version >= SESSIONS_SINCE else None
         if named is not None and named.principal != client.principal:
@@ -204,7 +204,7 @@ class SessionCache:
             slot.session.id = 0
 
     def _suspend(self, slot: _Slot) -> None:
-        """A session with an id can continue on another connection."""
+        """Detaches a session from its connection. One with an id can continue on another; others end."""
         if slot.session.id:
             self._unlink(slot)
             slot.session.suspend()

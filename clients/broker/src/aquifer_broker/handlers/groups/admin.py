@@ -8,7 +8,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import GroupState
 from aquifer_broker.coordination.limits import in_turns
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.error_codes import coordinator_error_code
 
@@ -17,11 +17,8 @@ logger = structlog.get_logger(__name__)
 _TYPE = "classic"
 
 
-class DescribeGroupsHandler:
+class DescribeGroupsHandler(ApiHandler):
     """Handles DescribeGroups v0 to v6."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Members, state and assignments of groups."""
@@ -51,11 +48,8 @@ class DescribeGroupsHandler:
         }
 
 
-class ListGroupsHandler:
+class ListGroupsHandler(ApiHandler):
     """Handles ListGroups v0 to v5."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Groups that this broker coordinates, including those with only offsets."""
@@ -99,11 +93,8 @@ class ListGroupsHandler:
         }
 
 
-class DeleteGroupsHandler:
+class DeleteGroupsHandler(ApiHandler):
     """Handles DeleteGroups v0 to v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Deletes empty groups with their offsets."""
@@ -133,7 +124,7 @@ def _described(group_id: str, error: ErrorCode, state: GroupState) -> dict[str, 
 
 
 def _members(group: Group) -> list[dict[str, Any]]:
-    """As in Kafka, only a stable group shows subscriptions. A rebalancing one shows the last assignments."""
+    """Describes the members. As in Kafka, only a stable group shows subscriptions. A rebalancing one shows the last assignments."""
     is_stable = group.state is GroupState.STABLE
     return [
         {

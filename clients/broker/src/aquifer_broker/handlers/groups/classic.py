@@ -10,7 +10,7 @@ from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdenti
 from aquifer_broker.coordination.limits import check, in_turns
 from aquifer_broker.handlers.groups.heartbeats import error_fields
 from aquifer_broker.handlers.metadata import broker_entry
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 
@@ -21,11 +21,8 @@ class _KeyType(IntEnum):
     SHARE = 2
 
 
-class FindCoordinatorHandler:
+class FindCoordinatorHandler(ApiHandler):
     """Handles FindCoordinator v0 to v6."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """One coordinator per key; up to v3 there is one key."""
@@ -67,11 +64,8 @@ class FindCoordinatorHandler:
         return {**entry, "error_code": ErrorCode.none, "error_message": None}
 
 
-class JoinGroupHandler:
+class JoinGroupHandler(ApiHandler):
     """Handles JoinGroup v0 to v9."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Waits for the rebalance."""
@@ -116,11 +110,8 @@ class JoinGroupHandler:
         }
 
 
-class SyncGroupHandler:
+class SyncGroupHandler(ApiHandler):
     """Handles SyncGroup v0 to v5."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Waits for the leader's assignment."""
@@ -148,11 +139,8 @@ class SyncGroupHandler:
         }
 
 
-class HeartbeatHandler:
+class HeartbeatHandler(ApiHandler):
     """Handles Heartbeat v0 to v4."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Renews a member's session."""
@@ -168,11 +156,8 @@ class HeartbeatHandler:
         }
 
 
-class LeaveGroupHandler:
+class LeaveGroupHandler(ApiHandler):
     """Handles LeaveGroup v0 to v5."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Remove members; up to v2 a request has exactly one."""

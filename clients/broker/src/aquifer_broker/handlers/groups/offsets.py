@@ -17,7 +17,7 @@ from aquifer_broker.coordination.classic.subscriptions import topics_of
 from aquifer_broker.coordination.classic.values import MemberIdentity
 from aquifer_broker.coordination.limits import GroupLimitError, check, in_turns
 from aquifer_broker.coordination.usage import CONSUMER_PROTOCOL
-from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.handlers.services import ApiHandler, topic_key
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import coordinator_error_code
@@ -35,11 +35,8 @@ _RETRY_OFFSET_FETCH: Final = ErrorCode.coordinator_load_in_progress
 """After COORDINATOR_NOT_AVAILABLE, librdkafka leaves the partitions idle until the next rebalance."""
 
 
-class OffsetCommitHandler:
+class OffsetCommitHandler(ApiHandler):
     """Handles OffsetCommit v2 to v10."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Commits the valid offsets, with one shared result."""
@@ -129,11 +126,8 @@ class OffsetCommitHandler:
         return member is not None and not member.classic_session_timeout_ms
 
 
-class OffsetFetchHandler:
+class OffsetFetchHandler(ApiHandler):
     """Handles OffsetFetch v1 to v10."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Offsets of one group, or from v8 on of several; -1 where none is committed."""
@@ -154,7 +148,7 @@ class OffsetFetchHandler:
         return {"error_code": error, "topics": topics}
 
     async def _groups(self, asked: Sequence[Any], *, stable: bool) -> list[dict[str, Any]]:
-        """Once the response is full, the remaining groups are refused."""
+        """Answers for each group. Once the response is full, the remaining groups are refused."""
         answers, size_bytes, full = [], 0, ErrorCode.none
         async for group in in_turns(asked):
             try:
@@ -213,7 +207,7 @@ class OffsetFetchHandler:
                     )
 
     async def _check_member(self, requested: Any) -> ErrorCode:
-        """From v9, members of a consumer group identify themselves."""
+        """Checks the member epoch. From v9, members of a consumer group identify themselves."""
         if not getattr(requested, "member_id", None) or requested.member_epoch < 0:
             return ErrorCode.none
         groups = self._services.groups
@@ -269,11 +263,8 @@ class OffsetFetchHandler:
         return topics
 
 
-class OffsetDeleteHandler:
+class OffsetDeleteHandler(ApiHandler):
     """Handles OffsetDelete v0 (KIP-496)."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Deletes offsets of topics that no member consumes."""

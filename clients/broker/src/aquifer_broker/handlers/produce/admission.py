@@ -71,7 +71,7 @@ class BatchAdmission:
 def _batches_by_partition(
     body: ProduceRequest, version: int
 ) -> Mapping[tuple[TopicKey, int], int] | None:
-    """None if the whole request is too short to exceed the limit."""
+    """Counts the batches of each partition. Returns None if the whole request is too short to exceed the limit."""
     total = 0
     for topic in body.topic_data:
         total += len(topic.partition_data)

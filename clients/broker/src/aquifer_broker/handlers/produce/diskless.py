@@ -188,5 +188,5 @@ def _response(write: Write, *, was_added: bool = False) -> PartitionResponse:
 
 @lru_cache(maxsize=1024)
 def _log_config(configs: tuple[tuple[str, str], ...], defaults: LogConfig) -> LogConfig:
-    """The uploader need not host the partition, so it may have no log to ask."""
+    """The config of a topic's logs. The uploader need not host the partition, so it may have no log to ask."""
     return effective_log_config(dict(configs), defaults)

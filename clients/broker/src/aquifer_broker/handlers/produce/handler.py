@@ -252,9 +252,7 @@ def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
     pause_ms, response = windows.responded(client), respond()
-    results = (
-        partition for topic in response["responses"] for partition in topic["partition_responses"]
-    )
+    results = (result for topic in response["responses"] for result in topic["partition_responses"])
     # After an error, the producer may need this connection for metadata.
     if pause_ms and not any(result["error_code"] for result in results):
         response["throttle_time"] = pause_ms

@@ -108,13 +108,8 @@ class ProduceTrace:
     def end_with(self, respond: Callable[[], ProduceResponse]) -> ProduceResponse:
         """Builds the response, and ends the span with its results."""
         response = respond()
-        self._end(
-            [
-                partition
-                for topic in response["responses"]
-                for partition in topic["partition_responses"]
-            ]
-        )
+        topics = response["responses"]
+        self._end([result for topic in topics for result in topic["partition_responses"]])
         return response
 
     def end_after(
@@ -122,7 +117,7 @@ class ProduceTrace:
         stored: asyncio.Future[Any] | None,
         outcomes: Sequence[PartitionResponse | Callable[[], PartitionResponse]],
     ) -> None:
-        """For a request without a response: ends the span once its diskless batches, if any, have results."""
+        """Ends the span of a request without a response, once its diskless batches, if any, have results."""
 
         def end(_: object = None) -> None:
             self._end([outcome() if callable(outcome) else outcome for outcome in outcomes])
@@ -143,9 +138,7 @@ class ProduceTrace:
                 child = _TRACER.start_span(name, context=parent, start_time=self._start_ns)
                 _describe(child, batch, result)
                 child.end(end_ns)
-            if (
-                failed := next((result for result in results if result["error_code"]), None)
-            ) is not None:
+            if failed := next((result for result in results if result["error_code"]), None):
                 _fail(self.span, failed)
         self.span.end(end_ns)
 
@@ -183,7 +176,7 @@ def _describe(span: trace.Span, batch: _Batch, result: PartitionResponse) -> Non
 
 
 def _fail(span: trace.Span, result: PartitionResponse) -> None:
-    """Leaves out the error message, which may quote a record or a transactional id."""
+    """Marks a span as failed. It leaves out the error message, which may quote a record or a transactional id."""
     name = result["error_code"].name.upper()
     span.set_attribute(semconv.KAFKA_ERROR.key, name)
     span.set_status(trace.StatusCode.ERROR, name)

@@ -124,10 +124,7 @@ class ShareHandlers:
 
         async def apply(key: PartitionKey) -> None:
             acknowledgements = _acknowledgements(requested[key], renews=renews)
-            if any(
-                acknowledgement.kind is AcknowledgeType.RENEW
-                for acknowledgement in acknowledgements
-            ):
+            if any(run.kind is AcknowledgeType.RENEW for run in acknowledgements):
                 name = "share.renew.acknowledge.enable"
                 if not self._services.groups.configs.value(session.group_id, name):
                     raise GroupError(ErrorCode.invalid_record_state, f"the group has {name}=false")
@@ -155,7 +152,7 @@ class ShareHandlers:
     async def _read(
         self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
     ) -> _Results:
-        """Time spent on the store counts towards the wait, because clients derive their timeout from it."""
+        """Acquires records from the session's partitions. Time spent on the store counts towards the wait, because clients derive their timeout from it."""
         deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
         failures |= {key: error_fields(error) for key, error in self._shares.not_led(keys).items()}

@@ -54,11 +54,7 @@ async def _list_offsets(
     }
     peer = services.peers.peer(leader, "share offsets")
     [found] = (await peer.request(ApiKey.LIST_OFFSETS, _LIST_OFFSETS_VERSION, request)).topics
-    return {
-        partition.partition_index: partition.offset
-        for partition in found.partitions
-        if not partition.error_code
-    }
+    return {part.partition_index: part.offset for part in found.partitions if not part.error_code}
 
 
 class ShareOffsetsHandlers:
@@ -188,9 +184,5 @@ def _named(name: str, topic: TopicInfo | None) -> dict[str, Any]:
 
 
 def _lag(state: ShareState, end_offset: int) -> int:
-    done = sum(
-        offsets.last_offset - offsets.first_offset + 1
-        for offsets in state.ranges
-        if offsets.complete
-    )
+    done = sum(run.last_offset - run.first_offset + 1 for run in state.ranges if run.complete)
     return max(0, end_offset - state.start_offset - done)

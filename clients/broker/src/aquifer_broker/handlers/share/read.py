@@ -179,9 +179,7 @@ class ShareRead:
         share.record_bytes = (
             len(records) // sum(batch.last_offset_delta + 1 for batch in batches) + 1
         )
-        self._remaining -= sum(
-            offsets.last_offset - offsets.first_offset + 1 for offsets in acquired
-        )
+        self._remaining -= sum(run.last_offset - run.first_offset + 1 for run in acquired)
         self.results[key] = {
             "records": records,
             "acquired_records": [offsets._asdict() for offsets in acquired],

@@ -14,7 +14,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.limits import GroupError, check, in_turns
 from aquifer_broker.coordination.regex import checked_regex
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.transactions.errors import TransactionError
 from aquifer_broker.transactions.requests import by_topic
@@ -100,11 +100,8 @@ class DescribeTransactionsHandler:
         }
 
 
-class ListTransactionsHandler:
+class ListTransactionsHandler(ApiHandler):
     """Serves ListTransactions v0 to v2."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Lists the ids that this broker coordinates and that pass every filter."""
@@ -119,10 +116,8 @@ class ListTransactionsHandler:
         except TransactionError:
             return {"error_code": ErrorCode.coordinator_load_in_progress, "transaction_states": ()}
         phases, producer_ids = set(call.body.state_filters), set(call.body.producer_id_filters)
-        duration_ms, now_ms = (
-            getattr(call.body, "duration_filter", -1),
-            self._services.clock.now_ms(),
-        )
+        duration_ms = getattr(call.body, "duration_filter", -1)
+        now_ms = self._services.clock.now_ms()
         return {
             "error_code": ErrorCode.none,
             "unknown_state_filters": sorted(phases - _KAFKA_STATES),
@@ -141,7 +136,7 @@ class ListTransactionsHandler:
 
 
 async def _matching(call: Call, pattern: Any, states: list[Transaction]) -> list[Transaction]:
-    """Those whose whole id matches. One match can use up a slice, so each is followed by a pause."""
+    """The transactions whose whole id matches. One match can use up a slice, so each is followed by a pause."""
     found, used_s = [], 0.0
     for state in states:
         started_s = time.thread_time()

@@ -16,7 +16,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.classic.values import MemberIdentity
 from aquifer_broker.coordination.limits import check
 from aquifer_broker.handlers.groups.offsets import OffsetCommitHandler
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
 
@@ -28,11 +28,8 @@ def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
     return error.kafka_error_code
 
 
-class AddPartitionsToTxnHandler:
+class AddPartitionsToTxnHandler(ApiHandler):
     """Serves AddPartitionsToTxn: v0 to v3 for producers, v4 and v5 for partition leaders."""
-
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
 
     async def __call__(self, call: Call) -> Answer:
         """Adds all partitions of a transaction or none."""
@@ -85,9 +82,7 @@ class AddPartitionsToTxnHandler:
                 )
             except TransactionError as error:
                 results = dict.fromkeys(known, client_error(error, knows_fenced=call.version >= 2))
-        codes |= {
-            (partition.topic, partition.partition): code for partition, code in results.items()
-        }
+        codes |= {(tip.topic, tip.partition): code for tip, code in results.items()}
         return [
             {
                 "name": topic.name,

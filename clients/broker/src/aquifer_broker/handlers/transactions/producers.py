@@ -6,7 +6,7 @@ import structlog
 from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.handlers.transactions.handler import client_error
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -16,14 +16,11 @@ from aquifer_broker.transactions.errors import TransactionError
 logger = structlog.get_logger(__name__)
 
 
-class InitProducerIdHandler:
+class InitProducerIdHandler(ApiHandler):
     """Serves InitProducerId v0 to v5."""
 
-    def __init__(self, services: BrokerServices) -> None:
-        self._services = services
-
     async def __call__(self, call: Call) -> Answer:
-        """Without a transactional id the producer id is always new, also for an epoch bump (KIP-360)."""
+        """Gives a producer its id and epoch. Without a transactional id the producer id is always new, also for an epoch bump (KIP-360)."""
         code, producer = ErrorCode.none, NO_PRODUCER
         try:
             producer = await self._initialize(call.body)
